@@ -13,6 +13,7 @@ mod queue;
 mod recovery;
 mod replica;
 mod replicas;
+mod restarts;
 mod retention;
 mod rounds;
 mod scrub;
@@ -69,6 +70,7 @@ pub async fn serve(options: ServeOptions, access: Access, stop: impl Future<Outp
             tokio::select! {
                 () = stop => {}
                 () = chores::run(&replicas) => {}
+                () = restarts::run(&replicas) => {}
                 () = scrub::run(&replicas) => {}
                 () = replicas.host.probe.run(&options.dir) => {}
             }

@@ -1,21 +1,10 @@
-//! A node's files.
-//!
-//! ```text
-//! node                 the format, the cluster's name and the node's id, as text
-//! probe                synced every few seconds, and never read
-//! volumes/ID/log/      raft-log's files
-//! volumes/ID/log.end   how far the log has been synced
-//! volumes/ID/log.torn  exists from the cut of a torn log until the replica has caught up
-//! volumes/ID/data.N    the raw, sparse image
-//! volumes/ID/hashes.N  the checksums of its blocks
-//! volumes/ID/sums.N    those of the release 768573b6, until all are replaced
-//! volumes/ID/state     the last checkpoint
-//! ```
+//! A node's files, which `FORMAT.md` describes.
 
 mod changes;
 pub(crate) mod delta;
 pub(crate) mod directory;
 pub(crate) mod file;
+pub(crate) mod folder;
 pub(crate) mod frozen;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;

@@ -159,6 +159,9 @@ fn failure(info: &ReplicaInfo) -> String {
     if info.has_run_out_of_room() {
         return format!("starts again when its disk has room: {}", info.failure);
     }
+    if info.awaits_disk {
+        return format!("starts again when its disk works: {}", info.failure);
+    }
     info.failure.clone()
 }
 

@@ -22,8 +22,6 @@ pub(super) async fn run(replicas: &Replicas) {
         replicas.host.peers.set(&members.map(|(_, peer)| peer.address).collect());
         drop(running);
         replicas.host.space.look().await;
-        replicas.restart_after_full_disk().await;
-        replicas.lengthen_elections().await;
         spread_leaders(replicas).await;
         tokio::time::sleep(PERIOD).await;
     }

@@ -13,7 +13,6 @@ pub(super) mod upkeep;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -37,6 +36,7 @@ use crate::proto::{
     ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeId, VolumeInfo,
 };
 use crate::store::file::{at, blocking};
+use crate::store::folder::Folder;
 use crate::store::log::Log;
 use crate::store::snapshot::Pace;
 use crate::store::volume::Volume;
@@ -66,7 +66,7 @@ pub(super) struct Replica {
     slow: Pace,
     /// A client has asked this replica to lead in this term, so it keeps the leadership.
     asked_term: AtomicU64,
-    /// Why the replica stops, if raft does not know.
+    /// Why the replica stops, if neither raft nor its folder knows.
     failure: OnceLock<String>,
     /// When the owner has last reported that it waits, and for how many seconds.
     owner_wait: Mutex<Option<(Instant, u64)>>,
@@ -78,7 +78,7 @@ fn address(peer: &Peer) -> String {
 
 impl Replica {
     /// The caller starts its [`upkeep::Upkeep`].
-    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>, election_timeout: u64) -> io::Result<Self> {
+    pub(super) async fn open(folder: Folder, id: u64, host: Arc<Host>, election_timeout: u64) -> io::Result<Self> {
         let Host { settings, network, .. } = &*host;
         let transfers = host.transfers.clone();
         // A client's requests must not wait for longer than their timeout, so there is a least rate.
@@ -89,7 +89,7 @@ impl Replica {
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
             volume.live().replays_to = log.last();
-            log.check_reaches(checkpoint).map_err(at(&folder))?;
+            log.check_reaches(checkpoint).map_err(at(folder.path()))?;
             blocking(move || whole.remove_other_images()).await?;
 
             let recovery = Arc::new(Recovery::new(log.is_torn().await?));
@@ -163,7 +163,7 @@ impl Replica {
     pub(super) fn describe(&self) -> ReplicaInfo {
         let (metrics, home) = (self.metrics(), self.volume.home());
         let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
-        let failure = self.failure.get().cloned().or(stopped);
+        let failure = self.failure().or(stopped);
         let role = match metrics.state {
             _ if failure.is_some() => Role::Failed,
             _ if metrics.membership_config.nodes().next().is_none() => Role::Empty,
@@ -202,6 +202,7 @@ impl Replica {
             owner_wait_seconds: self.owner_wait_seconds(),
             last_entry: self.log.last().map(Into::into),
             is_torn: self.recovery.stage() != Stage::Whole,
+            awaits_disk: home.folder.failure().is_some(),
         }
     }
 
@@ -257,8 +258,8 @@ impl Replica {
                 }
             }
         };
-        if let Some(failure) = self.failure.get() {
-            return Err(Status::unavailable(failure.clone()));
+        if let Some(failure) = self.failure() {
+            return Err(Status::unavailable(failure));
         }
         // The owner is checked last, so that the data cannot be the next owner's.
         let live = self.volume.live();

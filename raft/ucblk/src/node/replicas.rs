@@ -25,6 +25,7 @@ use crate::machine::check_volume_size;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
 use crate::store::file::blocking;
+use crate::store::folder::Folder;
 use crate::store::snapshot::Transfers;
 use crate::store::volume::Volume;
 use crate::types::{Peer, Types};
@@ -100,6 +101,12 @@ fn failed(error: io::Error) -> Status {
     Status::new(Code::EIO, error.to_string())
 }
 
+/// Returns false if the error says that the files are wrong, and true if the system could not reach them.
+fn may_pass(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, Other, UnexpectedEof};
+    !matches!(error.kind(), InvalidData | NotFound | Other | UnexpectedEof)
+}
+
 impl Replicas {
     pub(super) async fn open(path: &Path, settings: Settings, access: Access) -> io::Result<Self> {
         let directory = Arc::new(Directory::open(path, &settings.cluster)?);
@@ -136,7 +143,7 @@ impl Replicas {
     }
 
     async fn start_with(&self, id: u64, election_timeout: u64) -> io::Result<u64> {
-        let folder = self.directory.folder(id);
+        let folder = Folder::new(&self.directory.folder(id));
         let opened = Replica::open(folder.clone(), id, self.host.clone(), election_timeout).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
@@ -146,13 +153,14 @@ impl Replicas {
                 Slot::Running(replica.clone())
             }
             Err(error) => {
-                let (volume, replica) = Volume::identify(&folder).unwrap_or_default();
+                let (volume, replica) = Volume::identify(folder.path()).unwrap_or_default();
                 let (volume, failure) = (Some(Identity { id, ..volume }), error.to_string());
                 Slot::Failed(Arc::new(ReplicaInfo {
                     volume,
                     replica,
                     role: Role::Failed.into(),
                     failure,
+                    awaits_disk: folder.failure().is_some() || may_pass(error),
                     ..Default::default()
                 }))
             }
@@ -188,10 +196,12 @@ impl Replicas {
         match all.iter().find(|info| info.volume.as_ref().is_some_and(is_related)) {
             Some(info) if info.role() == Role::Failed && info.volume.as_ref().is_some_and(|other| other.id == id) => {
                 let folder = self.directory.folder(id);
-                let text = format!(
-                    "its replica has failed: stop the node, move {} away, and start it again",
-                    folder.display()
-                );
+                let remedy = format!("stop the node, move {} away, and start it again", folder.display());
+                let text = if info.awaits_disk {
+                    format!("its replica has failed, and starts again when its disk works; if it does not, {remedy}")
+                } else {
+                    format!("its replica has failed: {remedy}")
+                };
                 return Err(Status::new(Code::EIO, text));
             }
             // The sizes differ if the volume was resized after an interrupted `replace`.
@@ -222,21 +232,18 @@ impl Replicas {
         blocking(move || directory.remove(volume)).await.map_err(failed)
     }
 
-    /// Opens the replicas that a full disk has stopped again, if there is room now.
-    pub(super) async fn restart_after_full_disk(&self) {
+    /// Opens a replica again that its disk has stopped.
+    pub(super) async fn restart(&self, id: u64) {
         let _changing = self.changing.lock().await;
-        let slots = self.slots.read().unwrap().clone();
-        for (id, slot) in slots {
-            if !slot.describe().has_run_out_of_room() || self.directory.room().is_tight {
-                continue;
-            }
-            if let Slot::Running(replica) = slot {
-                replica.close().await;
-            }
-            match self.start(id).await {
-                Ok(_) => tracing::info!("the disk has room, so the replica of the volume {id:016x} runs again"),
-                Err(error) => tracing::error!("a replica stays unused: {error}"),
-            }
+        let slot = self.slots.read().unwrap().get(&id).cloned();
+        let Some(slot) = slot.filter(|slot| slot.describe().awaits_disk) else { return };
+        if let Slot::Running(replica) = slot {
+            replica.close().await;
+        }
+
+        match self.start(id).await {
+            Ok(_) => tracing::info!("the replica of the volume {id:016x} runs again, with what its disk has"),
+            Err(error) => tracing::error!("a replica stays unused: {error}"),
         }
     }
 

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, RwLock};
 use std::{fmt, io};
 
 use rustix::fs::SeekFrom;
 
+use super::folder::Folder;
 use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero, runs};
 use super::sums::{Coverage, Sum, Sums, hash};
 use crate::proto::ChecksumReply;
@@ -123,8 +123,8 @@ pub(super) enum Remedy<'a> {
     Void,
 }
 
-fn path(folder: &Path, number: u64) -> PathBuf {
-    folder.join(format!("data.{number}"))
+fn name(number: u64) -> String {
+    format!("data.{number}")
 }
 
 impl Image {
@@ -141,19 +141,25 @@ impl Image {
         }
     }
 
-    pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
-        let data = SparseFile::create(path(folder, number), size)?;
+    pub(super) fn create(folder: &Folder, number: u64, size: u64) -> io::Result<Self> {
+        let data = SparseFile::create(folder, &name(number), size)?;
         Ok(Self::new(data, Sums::create(folder, number, size)?, number))
     }
 
-    pub(super) fn open(folder: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
-        let data = SparseFile::open(path(folder, number), size)?;
+    pub(super) fn open(folder: &Folder, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
+        let data = SparseFile::open(folder, &name(number), size)?;
         Ok(Self::new(data, Sums::open(folder, number, size, coverage)?, number))
     }
 
     /// Copies the data to a folder that has its checksums, and opens the copy. Unreadable blocks are damaged there, too.
-    pub(super) fn open_copy(from: &Path, to: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
-        let unreadable = SparseFile::copy(path(from, number), path(to, number), size, 0)?;
+    pub(super) fn open_copy(
+        from: &Folder,
+        to: &Folder,
+        number: u64,
+        size: u64,
+        coverage: Coverage,
+    ) -> io::Result<Self> {
+        let unreadable = SparseFile::copy(from, to, &name(number), size, 0)?;
         let copy = Self::open(to, number, size, coverage)?;
         copy.mark_damaged(&unreadable)?;
         Ok(copy)
@@ -184,17 +190,18 @@ impl Image {
         self.data.size()
     }
 
-    /// Fails all readers from now on. Does not block.
+    /// Fails all readers from now on. It waits for those under way, whose pages the next opening could not drop.
     pub(super) fn close(&self) {
+        let _access = self.access.write().unwrap();
         self.is_closed.store(true, Ordering::SeqCst);
     }
 
-    /// Call it after a read, which may have overlapped with the close.
+    /// Call it after a read, which may have overlapped with the close or with a failed sync.
     fn check_open(&self) -> io::Result<()> {
         if self.is_closed.load(Ordering::SeqCst) {
             return Err(io::Error::other("the replica is closed"));
         }
-        Ok(())
+        self.data.folder().check()
     }
 
     /// Call it after relying on holes. What a shortened file has lost would pass for one, and so would a trim after the close.
@@ -245,6 +252,7 @@ impl Image {
 
     /// Reads the blocks that a range touches. It fails only if a file is too short or the image is closed. The caller holds `access`.
     fn examine(&self, range: &Range<u64>) -> io::Result<Examined> {
+        self.check_open()?;
         let blocks = self.data.widen(range);
         let sums = self.sums.read(&blocks)?;
         let with_data = sums.iter().filter(|sum| !sum.is_of_zeroes()).count();

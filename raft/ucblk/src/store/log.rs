@@ -6,7 +6,6 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use openraft::{LogIdOptionExt, LogState, RaftLogReader};
 use tokio::sync::{mpsc, watch};
 
 use super::file::blocking;
+use super::folder::Folder;
 use super::tear;
 use super::wal::{Edit, Wal};
 use crate::pending::Pending;
@@ -124,7 +124,7 @@ impl Shared {
             None => self.with_wal(move |wal| write(wal, edits)).await?,
         };
         if let Err(error) = synced.await {
-            return self.with_wal(|wal| Err(wal.failure(error))).await;
+            return self.with_wal(|wal| Err(wal.fail(error))).await;
         }
         self.backlog.send_modify(|backlog| *backlog -= bytes);
         let mut memory = self.memory.lock().unwrap();
@@ -173,8 +173,8 @@ impl Shared {
 }
 
 impl Log {
-    pub(crate) async fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
-        let folder = folder.to_owned();
+    pub(crate) async fn open(folder: &Folder, file_bytes: usize) -> io::Result<Self> {
+        let folder = folder.clone();
         let wal = blocking(move || match Wal::open(&folder, file_bytes) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData && tear::cut(&folder)? => {
                 Wal::open(&folder, file_bytes)
@@ -205,7 +205,7 @@ impl Log {
 
     /// Returns true from the cut of a torn end until [`Self::forget_tear`], also across restarts.
     pub(crate) async fn is_torn(&self) -> io::Result<bool> {
-        self.shared.with_wal(|wal| tear::is_noted(wal.folder())).await
+        self.shared.with_wal(|wal| tear::is_noted(wal.folder().path())).await
     }
 
     /// Call it when all that the log may have lost has been appended again.

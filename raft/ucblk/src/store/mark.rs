@@ -4,20 +4,17 @@
 //! It has an offset in 8 bytes and their CRC32C in 4, both little-endian. Offsets count all bytes that the log has ever had, as the names
 //! of its files do. The mark may be behind the log, for example after a release that does not know it has run, but never ahead.
 
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::file::{at, replace};
+use super::file::at;
+use super::folder::{Folder, Handle};
 use crate::types::damaged;
 
 const NAME: &str = "log.end";
 
-pub(super) struct Mark {
-    file: File,
-    path: PathBuf,
-}
+pub(super) struct Mark(Handle);
 
 fn encode(end: u64) -> Vec<u8> {
     let end = end.to_le_bytes();
@@ -40,20 +37,19 @@ impl Mark {
     }
 
     /// Makes the file if there is none.
-    pub(super) fn open(folder: &Path) -> io::Result<Self> {
-        let path = folder.join(NAME);
-        if !path.exists() {
-            replace(folder, NAME, &encode(0))?;
+    pub(super) fn open(folder: &Folder) -> io::Result<Self> {
+        if !folder.path().join(NAME).exists() {
+            folder.replace(NAME, &encode(0))?;
         }
-        Ok(Self { file: File::options().write(true).open(&path).map_err(at(&path))?, path })
+        folder.open(NAME).map(Self)
     }
 
     /// Call it only after the log has been synced up to `end`. The write lies within one sector, so a power cut does not tear it.
     pub(super) fn advance(&self, end: u64) -> io::Result<()> {
-        self.file.write_all_at(&encode(end), 0).map_err(at(&self.path))
+        self.0.change(|file| file.write_all_at(&encode(end), 0))
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.file.sync_data().map_err(at(&self.path))
+        self.0.sync()
     }
 }

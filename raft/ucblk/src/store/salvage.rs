@@ -9,6 +9,7 @@ use openraft::LogIdOptionExt;
 
 use super::directory::lock;
 use super::file::{at, list, sync_directory};
+use super::folder::Folder;
 use super::image::{Image, Rest};
 use super::log::BATCH_BYTES;
 use super::mark::Mark;
@@ -79,10 +80,11 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
     })?;
 
     let coverage = Coverage { summed: state.summed, hashed: state.hashed };
-    let sums = Sums::copy(folder, draft, state.image, size, coverage);
+    let (from, to) = (Folder::new(folder), Folder::new(draft));
+    let sums = Sums::copy(&from, &to, state.image, size, coverage);
     let sums = sums.map_err(|error| damaged(format!("its blocks cannot be checked: {error}")));
     let coverage = if sums.is_ok() { coverage } else { Coverage::default() };
-    let image = Image::open_copy(folder, draft, state.image, size, coverage)?;
+    let image = Image::open_copy(&from, &to, state.image, size, coverage)?;
 
     loop {
         let next = machine.meta.last_log_id.next_index();
@@ -160,6 +162,7 @@ fn copy_log(files: &[PathBuf], newest_bytes: u64, synced: u64, draft: &Path, fir
 
     let log = folder.join("log");
     fs::create_dir_all(&log).map_err(at(&log))?;
+    let folder = Folder::new(&folder);
     Mark::open(&folder)?.advance(synced)?;
     for path in files {
         let bytes = if Some(path) == files.last() { newest_bytes } else { u64::MAX };

@@ -8,7 +8,6 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,6 +17,7 @@ use tokio::time::Instant;
 
 use super::changes::Changes;
 use super::delta::Base;
+use super::folder::Folder;
 use super::image::{Image, Rest};
 use super::sparse::{is_zero, runs};
 use crate::machine::{Machine, check_range};
@@ -39,7 +39,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct Home {
     pub(crate) id: u64,
     pub(crate) name: String,
-    pub(super) folder: PathBuf,
+    pub(crate) folder: Folder,
     pub(super) shared: Arc<Transfers>,
     pub(super) changes: Mutex<Changes>,
     /// The highest N of a file `data.N` so far.
@@ -168,7 +168,16 @@ impl Home {
     }
 
     /// Makes an empty image, which is deleted with its last reference unless it is kept. It blocks.
-    pub(crate) fn new_image(&self, size: u64) -> io::Result<Image> {
-        Image::create(&self.folder, self.last_image.fetch_add(1, Ordering::Relaxed) + 1, size)
+    pub(super) fn new_image(&self, size: u64) -> io::Result<Image> {
+        Image::create(&self.folder, self.next_number(), size)
+    }
+
+    /// As [`Self::new_image`], for one that will never be kept. Its failures do not stop the replica.
+    pub(crate) fn scratch_image(&self, size: u64) -> io::Result<Image> {
+        Image::create(&self.folder.scratch(), self.next_number(), size)
+    }
+
+    fn next_number(&self) -> u64 {
+        self.last_image.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

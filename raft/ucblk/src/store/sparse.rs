@@ -3,17 +3,18 @@
 #[cfg(test)]
 pub(super) mod bad_sectors;
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::file::at;
+use super::folder::{Folder, Handle};
 use crate::types::{MAX_IO, damaged};
 
 /// The unit of holes and of checksums.
@@ -22,8 +23,7 @@ pub(super) const BLOCK_BYTES: u64 = BLOCK as u64;
 
 pub(super) struct SparseFile {
     /// `None` only while it is dropped.
-    file: Option<File>,
-    path: PathBuf,
+    handle: Option<Handle>,
     size: AtomicU64,
     /// The file is deleted with the last reference, unless `state` names it.
     is_kept: AtomicBool,
@@ -46,40 +46,51 @@ pub(super) fn runs(data: &[u8]) -> impl Iterator<Item = (Range<usize>, bool)> {
 }
 
 impl SparseFile {
-    fn new(path: PathBuf, size: u64, options: &mut OpenOptions) -> io::Result<Self> {
-        let file = Some(options.read(true).open(&path).map_err(at(&path))?);
-        Ok(Self { file, path, size: size.into(), is_kept: true.into() })
+    fn new(handle: Handle, size: u64) -> Self {
+        Self { handle: Some(handle), size: size.into(), is_kept: true.into() }
     }
 
-    fn file(&self) -> &File {
-        self.file.as_ref().expect("the file is not being dropped")
+    fn handle(&self) -> &Handle {
+        self.handle.as_ref().expect("the file is not being dropped")
+    }
+
+    fn reader(&self) -> &File {
+        self.handle().reader()
+    }
+
+    fn path(&self) -> &Path {
+        self.handle().path()
+    }
+
+    pub(super) fn folder(&self) -> &Folder {
+        self.handle().folder()
     }
 
     /// Makes a file that is all one hole, and is not kept.
-    pub(super) fn create(path: PathBuf, size: u64) -> io::Result<Self> {
-        let this = Self::new(path, size, File::options().write(true).create_new(true))?;
+    pub(super) fn create(folder: &Folder, name: &str, size: u64) -> io::Result<Self> {
+        let this = Self::new(folder.create_new(name)?, size);
         this.keep(false);
-        this.file().set_len(size).map_err(at(&this.path))?;
+        this.handle().change(|file| file.set_len(size))?;
         Ok(this)
     }
 
     /// As [`Self::create`], but it empties a file that exists, and keeps it.
-    pub(super) fn reset(path: PathBuf, size: u64) -> io::Result<Self> {
-        let this = Self::new(path, size, File::options().write(true).create(true).truncate(true))?;
-        this.file().set_len(size).map_err(at(&this.path))?;
-        Ok(this)
+    pub(super) fn reset(folder: &Folder, name: &str, size: u64) -> io::Result<Self> {
+        let handle = folder.create(name)?;
+        handle.change(|file| file.set_len(size))?;
+        Ok(Self::new(handle, size))
     }
 
-    pub(super) fn open(path: PathBuf, size: u64) -> io::Result<Self> {
-        let this = Self::new(path, size, File::options().write(true))?;
+    pub(super) fn open(folder: &Folder, name: &str, size: u64) -> io::Result<Self> {
+        let this = Self::new(folder.open(name)?, size);
         this.check_size().map(|()| this)
     }
 
     /// Copies a file that is only read, and leaves holes for its zeroes. The rest is as in [`Self::read_around_errors`].
-    pub(super) fn copy(from: PathBuf, to: PathBuf, size: u64, filler: u8) -> io::Result<Vec<u64>> {
-        let source = Self::new(from, size, &mut File::options())?;
+    pub(super) fn copy(from: &Folder, to: &Folder, name: &str, size: u64, filler: u8) -> io::Result<Vec<u64>> {
+        let source = Self::new(from.open_to_read(name)?, size);
         source.check_size()?;
-        let copy = Self::reset(to, size)?;
+        let copy = Self::reset(to, name, size)?;
         let mut offset = 0;
         let mut all_unreadable = Vec::new();
         while let Some(piece) = source.next_piece(offset..size)? {
@@ -89,7 +100,7 @@ impl SparseFile {
             full.try_for_each(|(run, _)| copy.write(piece.start + run.start as u64, &data[run]))?;
             offset = piece.end;
         }
-        Ok(all_unreadable)
+        copy.sync().map(|()| all_unreadable)
     }
 
     /// The blocks that a range touches. Does not block.
@@ -104,7 +115,7 @@ impl SparseFile {
 
     /// The new part is a hole, whatever an earlier growth has left there.
     pub(super) fn grow(&self, size: u64) -> io::Result<()> {
-        self.file().set_len(self.size()).and_then(|()| self.file().set_len(size)).map_err(at(&self.path))?;
+        self.handle().change(|file| file.set_len(self.size()).and_then(|()| file.set_len(size)))?;
         self.size.store(size, Ordering::Release);
         Ok(())
     }
@@ -112,9 +123,9 @@ impl SparseFile {
     /// The file is longer if it has grown since the checkpoint that names its size.
     pub(super) fn check_size(&self) -> io::Result<()> {
         let size = self.size();
-        match self.file().metadata().map_err(at(&self.path))?.len() {
+        match self.reader().metadata().map_err(at(self.path()))?.len() {
             len if len >= size => Ok(()),
-            len => Err(at(&self.path)(damaged(format!("the file has {len} bytes instead of {size}")))),
+            len => Err(at(self.path())(damaged(format!("the file has {len} bytes instead of {size}")))),
         }
     }
 
@@ -124,28 +135,28 @@ impl SparseFile {
 
     /// Does not wait for the disk.
     pub(super) fn allocated(&self) -> u64 {
-        self.file().metadata().map_or(0, |file| file.blocks() * 512)
+        self.reader().metadata().map_or(0, |file| file.blocks() * 512)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.file().sync_all().map_err(at(&self.path))
+        self.handle().sync()
     }
 
     /// Does not block, and returns `None` unless all of the range is in the page cache.
     pub(super) fn try_read(&self, range: Range<u64>) -> Option<Vec<u8>> {
         let mut data = vec![0; (range.end - range.start) as usize];
         let read =
-            rustix::io::preadv2(self.file(), &mut [IoSliceMut::new(&mut data)], range.start, ReadWriteFlags::NOWAIT);
+            rustix::io::preadv2(self.reader(), &mut [IoSliceMut::new(&mut data)], range.start, ReadWriteFlags::NOWAIT);
         (read == Ok(data.len())).then_some(data)
     }
 
     /// Reads into `data`, and returns false if the disk fails that. A file that is too short is an error.
     fn is_read(&self, offset: u64, data: &mut [u8]) -> io::Result<bool> {
-        let read = self.file().read_exact_at(data, offset);
+        let read = self.reader().read_exact_at(data, offset);
         #[cfg(test)]
-        let read = read.and(bad_sectors::read(&self.path, offset, data.len()));
+        let read = read.and(bad_sectors::read(self.path(), offset, data.len()));
         match read {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(at(&self.path)(error)),
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(at(self.path())(error)),
             read => Ok(read.is_ok()),
         }
     }
@@ -170,34 +181,78 @@ impl SparseFile {
         Ok((data, unreadable))
     }
 
-    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn put(&self, file: &File, offset: u64, data: &[u8]) -> io::Result<()> {
         #[cfg(test)]
-        bad_sectors::write(&self.path, offset, data.len())?;
-        self.file().write_all_at(data, offset).map_err(at(&self.path))
+        bad_sectors::write(self.path(), offset, data.len())?;
+        file.write_all_at(data, offset)
     }
 
-    pub(super) fn zero(&self, range: Range<u64>) -> io::Result<()> {
+    fn punch(&self, file: &File, range: Range<u64>) -> io::Result<()> {
         if range.is_empty() {
             return Ok(());
         }
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let punched = rustix::fs::fallocate(self.file(), flags, range.start, range.end - range.start);
+        let punched = rustix::fs::fallocate(file, flags, range.start, range.end - range.start);
         if punched != Err(Errno::OPNOTSUPP) {
-            return punched.map_err(|error| at(&self.path)(error.into()));
+            return Ok(punched?);
         }
         let (zeroes, mut offset) = (vec![0; MAX_IO], range.start);
         while let Some(piece) = self.next_piece(offset..range.end)? {
-            self.write(piece.start, &zeroes[..(piece.end - piece.start) as usize])?;
+            self.put(file, piece.start, &zeroes[..(piece.end - piece.start) as usize])?;
             offset = piece.end;
         }
         Ok(())
     }
 
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.handle().change(|file| self.put(file, offset, data))
+    }
+
+    pub(super) fn zero(&self, range: Range<u64>) -> io::Result<()> {
+        self.handle().change(|file| self.punch(file, range))
+    }
+
+    /// As [`Self::write`]. Linux cannot change a part of an unreadable block, so the rest of such a block becomes `filler`.
+    pub(super) fn write_over_errors(&self, offset: u64, data: &[u8], filler: u8) -> io::Result<()> {
+        self.change_over_errors(offset..offset + data.len() as u64, filler, |file| self.put(file, offset, data))
+    }
+
+    /// As [`Self::write_over_errors`], for [`Self::zero`].
+    pub(super) fn zero_over_errors(&self, range: Range<u64>, filler: u8) -> io::Result<()> {
+        self.change_over_errors(range.clone(), filler, |file| self.punch(file, range.clone()))
+    }
+
+    fn change_over_errors(
+        &self,
+        range: Range<u64>,
+        filler: u8,
+        work: impl Fn(&File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+
+        self.handle().change(|file| {
+            let Err(error) = work(file) else { return Ok(()) };
+
+            let mut is_explained = false;
+            for edge in [range.start, range.end - 1] {
+                let block = self.widen(&(edge..edge + 1));
+                let (filled, unreadable) = self.read_around_errors(block.clone(), filler)?;
+                if !unreadable.is_empty() {
+                    self.put(file, block.start, &filled)?;
+                    is_explained = true;
+                }
+            }
+            if is_explained { work(file) } else { Err(error) }
+        })
+    }
+
     /// It returns the size if there is no such place.
     pub(super) fn seek(&self, to: SeekFrom) -> io::Result<u64> {
-        match rustix::fs::seek(self.file(), to) {
+        match rustix::fs::seek(self.reader(), to) {
             Err(Errno::NXIO) => Ok(self.size()),
-            found => found.map(|offset| offset.min(self.size())).map_err(|error| at(&self.path)(error.into())),
+            found => found.map(|offset| offset.min(self.size())).map_err(|error| at(self.path())(error.into())),
         }
     }
 
@@ -212,11 +267,13 @@ impl SparseFile {
 impl Drop for SparseFile {
     /// Freeing a large file that was deleted takes seconds, and happens when it is closed.
     fn drop(&mut self) {
-        let (file, path) = (self.file.take(), (!*self.is_kept.get_mut()).then(|| self.path.clone()));
+        let Some(handle) = self.handle.take() else { return };
+        let is_kept = *self.is_kept.get_mut();
         let close = move || {
             // If the file has no name any more, its replica was deleted, and the path may be a new replica's.
-            let has_name = file.as_ref().and_then(|file| file.metadata().ok()).is_some_and(|file| file.nlink() > 0);
-            let _ = path.filter(|_| has_name).map(std::fs::remove_file);
+            if !is_kept && handle.reader().metadata().is_ok_and(|file| file.nlink() > 0) {
+                let _ = std::fs::remove_file(handle.path());
+            }
         };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(close)),

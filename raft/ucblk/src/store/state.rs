@@ -5,7 +5,8 @@ use std::path::Path;
 
 use prost::Message;
 
-use super::file::{FORMAT, at, check_format, replace};
+use super::file::{FORMAT, at, check_format};
+use super::folder::Folder;
 use crate::proto::State;
 use crate::types::damaged;
 
@@ -33,6 +34,6 @@ pub(super) fn read(folder: &Path) -> io::Result<State> {
     std::fs::read(&path).and_then(|bytes| decode(&bytes)).map_err(at(&path))
 }
 
-pub(super) fn write(folder: &Path, state: &State) -> io::Result<()> {
-    replace(folder, "state", &encode(state))
+pub(super) fn write(folder: &Folder, state: &State) -> io::Result<()> {
+    folder.replace("state", &encode(state))
 }

@@ -14,13 +14,12 @@
 
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rustix::fs::SeekFrom;
 
-use super::file::sync_directory;
+use super::folder::Folder;
 use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero};
 use crate::types::unique;
 
@@ -84,8 +83,8 @@ pub(super) struct Sums {
     summed: AtomicU64,
 }
 
-fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
-    ["hashes", "sums"].map(|name| folder.join(format!("{name}.{number}")))
+fn names(number: u64) -> [String; 2] {
+    ["hashes", "sums"].map(|name| format!("{name}.{number}"))
 }
 
 /// Where the entries of the blocks from `offset` on begin.
@@ -97,46 +96,26 @@ fn places(blocks: &Range<u64>, width: u64) -> Range<u64> {
     place(blocks.start, width)..place(blocks.end, width)
 }
 
-/// Makes a change of `range`. Linux cannot change a part of an unreadable page, so the other entries of such a page are given up.
-fn change(file: &SparseFile, range: Range<u64>, work: impl Fn(Range<u64>) -> io::Result<()>) -> io::Result<()> {
-    if range.is_empty() || work(range.clone()).is_ok() {
-        return Ok(());
-    }
-
-    for edge in [range.start, range.end - 1] {
-        let page = file.widen(&(edge..edge + 1));
-        let (filled, unreadable) = file.read_around_errors(page.clone(), FILLER)?;
-        if !unreadable.is_empty() {
-            file.write(page.start, &filled)?;
-        }
-    }
-    work(range)
-}
-
-fn write(file: &SparseFile, start: u64, entries: &[u8]) -> io::Result<()> {
-    change(file, start..start + entries.len() as u64, |_| file.write(start, entries))
-}
-
 impl Sums {
     /// Those of an image that is all a hole. They are not kept.
-    pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
-        let [hashes, _] = paths(folder, number);
-        let hashes = SparseFile::reset(hashes, place(size, HASH_BYTES))?;
+    pub(super) fn create(folder: &Folder, number: u64, size: u64) -> io::Result<Self> {
+        let [hashes, _] = names(number);
+        let hashes = SparseFile::reset(folder, &hashes, place(size, HASH_BYTES))?;
         hashes.keep(false);
         Ok(Self { hashes, hashed: size.into(), crcs: None.into(), summed: 0.into() })
     }
 
-    pub(super) fn open(folder: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
-        let [hashes, crcs] = paths(folder, number);
+    pub(super) fn open(folder: &Folder, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
+        let [hashes, crcs] = names(number);
         let crcs = match coverage.summed {
             0 => None,
-            _ => Some(Arc::new(SparseFile::open(crcs, place(size, CRC_BYTES))?)),
+            _ => Some(Arc::new(SparseFile::open(folder, &crcs, place(size, CRC_BYTES))?)),
         };
         let hashes = match coverage.hashed {
-            Some(_) => SparseFile::open(hashes, place(size, HASH_BYTES))?,
+            Some(_) => SparseFile::open(folder, &hashes, place(size, HASH_BYTES))?,
             None => {
-                let empty = SparseFile::reset(hashes, place(size, HASH_BYTES))?;
-                sync_directory(folder)?;
+                let empty = SparseFile::reset(folder, &hashes, place(size, HASH_BYTES))?;
+                folder.sync()?;
                 empty
             }
         };
@@ -146,14 +125,13 @@ impl Sums {
     }
 
     /// Copies the files that [`Self::open`] needs to another folder.
-    pub(super) fn copy(from: &Path, to: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<()> {
-        let [hashes, crcs] = paths(from, number);
-        let [new_hashes, new_crcs] = paths(to, number);
+    pub(super) fn copy(from: &Folder, to: &Folder, number: u64, size: u64, coverage: Coverage) -> io::Result<()> {
+        let [hashes, crcs] = names(number);
         if coverage.hashed.is_some() {
-            SparseFile::copy(hashes, new_hashes, place(size, HASH_BYTES), FILLER)?;
+            SparseFile::copy(from, to, &hashes, place(size, HASH_BYTES), FILLER)?;
         }
         if coverage.summed > 0 {
-            SparseFile::copy(crcs, new_crcs, place(size, CRC_BYTES), FILLER)?;
+            SparseFile::copy(from, to, &crcs, place(size, CRC_BYTES), FILLER)?;
         }
         Ok(())
     }
@@ -242,21 +220,21 @@ impl Sums {
     /// Records that these whole blocks are the right content at `offset`.
     pub(super) fn set(&self, offset: u64, blocks: &[u8]) -> io::Result<()> {
         let hashes: Vec<_> = blocks.chunks(BLOCK).map(|block| hash(block).to_le_bytes()).collect();
-        write(&self.hashes, place(offset, HASH_BYTES), hashes.as_flattened())?;
+        self.hashes.write_over_errors(place(offset, HASH_BYTES), hashes.as_flattened(), FILLER)?;
 
         let Some(file) = self.crcs() else { return Ok(()) };
         let crcs: Vec<_> = blocks.chunks(BLOCK).map(|block| crc(block).to_le_bytes()).collect();
-        write(&file, place(offset, CRC_BYTES), crcs.as_flattened())
+        file.write_over_errors(place(offset, CRC_BYTES), crcs.as_flattened(), FILLER)
     }
 
     pub(super) fn set_zeroes(&self, blocks: &Range<u64>) -> io::Result<()> {
-        self.each_file(|file, width| change(file, places(blocks, width), |range| file.zero(range)))
+        self.each_file(|file, width| file.zero_over_errors(places(blocks, width), FILLER))
     }
 
     /// In `sums.N`, the random number serves as a CRC that does not match.
     pub(super) fn set_void(&self, offset: u64) -> io::Result<()> {
         let entry = (FIRST_VOID | unique()).min(u64::MAX - 1).to_le_bytes();
-        self.each_file(|file, width| write(file, place(offset, width), &entry[..width as usize]))
+        self.each_file(|file, width| file.write_over_errors(place(offset, width), &entry[..width as usize], FILLER))
     }
 
     pub(super) fn grow(&self, old: u64, new: u64) -> io::Result<()> {

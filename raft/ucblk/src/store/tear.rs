@@ -3,7 +3,7 @@
 //! A torn record was never synced, so nobody relies on it. But `log.end` may lag, so a damaged record after that mark may also be one that
 //! was answered. The empty file `log.torn` therefore says that the replica may have forgotten votes and entries.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::Path;
 
@@ -11,7 +11,8 @@ use raft_log::RaftLogRecord;
 use raft_log::chunked_wal::Config;
 use raft_log::codeq::Decode;
 
-use super::file::{at, list, replace, sync_directory};
+use super::file::{at, list};
+use super::folder::Folder;
 use super::mark::Mark;
 use crate::types::Types;
 
@@ -21,9 +22,9 @@ pub(super) fn is_noted(folder: &Path) -> io::Result<bool> {
     folder.join(NAME).try_exists().map_err(at(folder))
 }
 
-pub(super) fn forget(folder: &Path) -> io::Result<()> {
-    fs::remove_file(folder.join(NAME)).map_err(at(folder))?;
-    sync_directory(folder)
+pub(super) fn forget(folder: &Folder) -> io::Result<()> {
+    folder.remove(NAME)?;
+    folder.sync()
 }
 
 /// The offset of the first record in a file that is damaged or incomplete.
@@ -40,20 +41,20 @@ pub(super) fn first_damage(file: &[u8]) -> Option<u64> {
 
 /// Returns false, and changes nothing, unless a log has damage and all of it lies where a power cut can leave some: after the mark, in the
 /// newest file with content. raft-log syncs each file before it writes to the next.
-pub(super) fn cut(folder: &Path) -> io::Result<bool> {
-    let synced = Mark::read(folder)?;
+pub(super) fn cut(folder: &Folder) -> io::Result<bool> {
+    let synced = Mark::read(folder.path())?;
     if synced == 0 {
         return Ok(false);
     }
 
-    let log = folder.join("log");
+    let log = folder.path().join("log");
     let mut names = list(&log)?;
     names.sort();
 
     let mut torn = None;
     for name in names {
         let Ok(start) = Config::parse_chunk_file_name(&name) else { continue };
-        let path = log.join(name);
+        let path = log.join(&name);
         let content = fs::read(&path).map_err(at(&path))?;
         if torn.is_some() && !content.is_empty() {
             return Ok(false);
@@ -62,15 +63,15 @@ pub(super) fn cut(folder: &Path) -> io::Result<bool> {
             if start.saturating_add(intact) < synced {
                 return Ok(false);
             }
-            torn = Some((path, intact));
+            torn = Some((name, intact));
         }
     }
-    let Some((path, intact)) = torn else { return Ok(false) };
+    let Some((name, intact)) = torn else { return Ok(false) };
 
-    replace(folder, NAME, &[])?;
-    let file = File::options().write(true).open(&path).map_err(at(&path))?;
-    file.set_len(intact).map_err(at(&path))?;
-    file.sync_all().map_err(at(&path))?;
-    tracing::warn!("{} was torn, probably by a power cut, and now ends at byte {intact}", path.display());
+    folder.replace(NAME, &[])?;
+    let file = folder.open(&format!("log/{name}"))?;
+    file.change(|file| file.set_len(intact))?;
+    file.sync()?;
+    tracing::warn!("{} was torn, probably by a power cut, and now ends at byte {intact}", file.path().display());
     Ok(true)
 }

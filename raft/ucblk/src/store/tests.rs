@@ -21,6 +21,7 @@ use ucrpc_openraft::SnapshotData;
 
 use super::directory::{Directory, parse_identity};
 use super::file::list;
+use super::folder::Folder;
 use super::image::{Image, Rest};
 use super::log::Log;
 use super::record::Stored;
@@ -40,8 +41,9 @@ fn identity() -> Identity {
 }
 
 async fn open(folder: &Path) -> io::Result<(Log, Volume)> {
-    let volume = Volume::open(folder, 1, Arc::new(Transfers::new(u64::MAX)))?;
-    Ok((Log::open(folder, FILE_BYTES).await?, volume))
+    let folder = Folder::new(folder);
+    let volume = Volume::open(&folder, 1, Arc::new(Transfers::new(u64::MAX)))?;
+    Ok((Log::open(&folder, FILE_BYTES).await?, volume))
 }
 
 async fn create() -> (TempDir, Log, Volume) {
@@ -138,7 +140,7 @@ async fn the_log_agrees_with_a_list_across_restarts() {
                 top_term += 1;
                 log.save_vote(&Vote::new(top_term, 1)).await.unwrap();
                 log.close().await;
-                log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+                log = Log::open(&Folder::new(folder.path()), FILE_BYTES).await.unwrap();
                 assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(top_term, 1)));
             }
             _ => {
@@ -180,15 +182,18 @@ async fn a_damaged_log_is_refused_and_left_alone_and_a_torn_one_loses_only_its_e
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (at % 8);
         std::fs::write(&path, &damaged).unwrap();
-        assert!(Log::open(folder.path(), FILE_BYTES).await.is_err(), "a flipped bit in byte {at} went unnoticed");
+        assert!(
+            Log::open(&Folder::new(folder.path()), FILE_BYTES).await.is_err(),
+            "a flipped bit in byte {at} went unnoticed"
+        );
         assert_eq!(std::fs::read(&path).unwrap(), damaged);
     }
     std::fs::write(&path, []).unwrap();
-    assert!(Log::open(folder.path(), FILE_BYTES).await.err().unwrap().to_string().contains("missing"));
+    assert!(Log::open(&Folder::new(folder.path()), FILE_BYTES).await.err().unwrap().to_string().contains("missing"));
     std::fs::write(&path, &whole[..whole.len() - 20]).unwrap();
     // A write that a power cut has torn was never synced, so the mark is before it.
     std::fs::write(folder.path().join("log.end"), mark).unwrap();
-    let mut log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+    let mut log = Log::open(&Folder::new(folder.path()), FILE_BYTES).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(1, 1)));
 }
 
@@ -211,7 +216,7 @@ async fn long_log() -> (TempDir, Vec<std::path::PathBuf>) {
 async fn a_log_that_has_lost_any_part_is_refused_each_time() {
     let refuses = async |folder: TempDir, why: &str| {
         for _ in 0..2 {
-            let error = Log::open(folder.path(), FILE_BYTES).await.err().expect(why).to_string();
+            let error = Log::open(&Folder::new(folder.path()), FILE_BYTES).await.err().expect(why).to_string();
             assert!(error.contains(why), "{error}");
         }
     };
@@ -372,7 +377,7 @@ fn in_directory() -> (TempDir, std::path::PathBuf, Volume) {
 }
 
 fn reopen(folder: &Path) -> Volume {
-    Volume::open(folder, 1, Arc::new(Transfers::new(u64::MAX))).unwrap()
+    Volume::open(&Folder::new(folder), 1, Arc::new(Transfers::new(u64::MAX))).unwrap()
 }
 
 /// Why `salvage` fails, which is empty if it does not. It writes the file `image`.
@@ -391,7 +396,7 @@ fn poke(path: &Path, offset: u64, bytes: &[u8]) {
 fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
     const SIZE: u64 = 5 * 4096 + 512;
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), 0, SIZE).unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, SIZE).unwrap();
     let file = std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap();
     let mut model = vec![0; SIZE as usize];
     let mut rng = fastrand::Rng::with_seed(48);
@@ -426,7 +431,7 @@ fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
 #[test]
 fn a_short_last_block_keeps_its_checksum_and_its_damage_when_the_image_grows() {
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), 0, 512).unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 512).unwrap();
     image.keep(true);
     image.write(0, &[7; 512], Rest::Checked).unwrap();
     image.grow(1024, Rest::Checked).unwrap();
@@ -434,7 +439,7 @@ fn a_short_last_block_keeps_its_checksum_and_its_damage_when_the_image_grows() {
     assert_eq!(image.read(511..513).unwrap(), [7, 8]);
 
     // The checkpoint is from before the growth, which the log repeats.
-    let image = Image::open(folder.path(), 0, 512, Coverage { summed: 0, hashed: Some(512) }).unwrap();
+    let image = Image::open(&Folder::new(folder.path()), 0, 512, Coverage { summed: 0, hashed: Some(512) }).unwrap();
     image.grow(1024, Rest::Trusted).unwrap();
     assert_eq!((image.read(511..513).unwrap(), image.summed()), (vec![7, 0], 1024));
     std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[6], 0).unwrap();
@@ -468,7 +473,7 @@ async fn a_log_that_has_shrunk_keeps_its_vote_and_its_other_entries() {
         assert!(log.bytes() < most, "{}", log.bytes());
     }
     log.close().await;
-    let mut log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+    let mut log = Log::open(&Folder::new(folder.path()), FILE_BYTES).await.unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 2);
 }
@@ -491,7 +496,7 @@ fn parsers_refuse_every_change_of_their_input() {
     let mut record = Vec::new();
     Stored(write(id(1, 1), 0, vec![1; 9]).payload).encode(&mut record).unwrap();
     type Accepts = fn(&[u8]) -> bool;
-    drop(super::mark::Mark::open(folder.path()).unwrap());
+    drop(super::mark::Mark::open(&Folder::new(folder.path())).unwrap());
     let inputs: [(Vec<u8>, Accepts); 5] = [
         (Patch::filling(5, Bytes::from_static(b"data")).seal().into(), |bytes| {
             Patch::unseal(9, &Bytes::copy_from_slice(bytes)).is_ok()

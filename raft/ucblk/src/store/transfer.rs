@@ -180,7 +180,7 @@ impl SnapshotData for Snapshot {
         // A node of 89063b0 does not say how much it sends, and would repeat a refused transfer without a pause.
         let turn = first.image_bytes.map(|_| home.shared.intake.try_lock());
         let _turn = turn.transpose().map_err(|_| io::Error::other("the node is receiving another image"))?;
-        let path = home.folder.clone();
+        let path = home.folder.path().to_owned();
         let folder = blocking(move || File::open(path)).await?;
         let image = match first.revision {
             Some(_) => receive_patches(volume, folder, &first, pieces).await?,

@@ -17,7 +17,8 @@ use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
 use super::changes::Changes;
-use super::file::{at, blocking, list, sync_directory};
+use super::file::{at, blocking, list};
+use super::folder::Folder;
 use super::frozen::Frozen;
 use super::image::{Image, PIECE, Rest, Synced};
 use super::log::BATCH_BYTES;
@@ -109,6 +110,7 @@ impl Live {
 impl Volume {
     /// Writes the files of an empty replica.
     pub(crate) fn create(folder: &Path, mut volume: Identity) -> io::Result<()> {
+        let folder = &Folder::new(folder);
         Wal::create(folder)?;
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
@@ -134,13 +136,17 @@ impl Volume {
     }
 
     /// Changes no file, except that it starts `hashes.N` for an image without hashes.
-    pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, .. } = state::read(folder)?;
-        let volume =
-            volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
+    pub(crate) fn open(folder: &Folder, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
+        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, .. } =
+            state::read(folder.path())?;
+        let volume = volume
+            .filter(|volume| volume.id == id)
+            .ok_or_else(|| at(folder.path())(damaged("it has another volume")))?;
+        // The sync after the last rename may have failed.
+        folder.sync()?;
         let image = Arc::new(Image::open(folder, image, volume.size, Coverage { summed, hashed })?);
         let machine = Machine::from(machine.unwrap_or_default());
-        let (folder, last_image) = (folder.to_owned(), image.number.into());
+        let (folder, last_image) = (folder.clone(), image.number.into());
         let home = Arc::new(Home {
             id,
             name: volume.name,
@@ -188,10 +194,7 @@ impl Volume {
             Some(("sums", Ok(number))) => number != image.number || image.summed() == image.hashed(),
             _ => false,
         };
-        list(folder)?
-            .iter()
-            .filter(is_other)
-            .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
+        list(folder.path())?.iter().filter(is_other).try_for_each(|name| folder.remove(name))
     }
 
     /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again,
@@ -201,7 +204,8 @@ impl Volume {
         let close = move || {
             *volume.0.may_apply.lock().unwrap() = false;
             *volume.0.may_save.lock().unwrap() = false;
-            volume.live().image.close();
+            let image = volume.live().image.clone();
+            image.close();
         };
         let _ = tokio::task::spawn_blocking(close).await;
     }
@@ -299,7 +303,7 @@ impl Volume {
             }
             let home = volume.home();
             volume.live().machine.ownership.check_finished(&home.name)?;
-            let frozen = Arc::new(Frozen::new(image, home.new_image(size)?, File::open(&home.folder)?));
+            let frozen = Arc::new(Frozen::new(image, home.scratch_image(size)?, File::open(home.folder.path())?));
             let mut all = volume.0.frozen.lock().unwrap();
             all.retain(|other| other.strong_count() > 0);
             all.push(Arc::downgrade(&frozen));
@@ -381,7 +385,7 @@ impl Volume {
         // If the rename fails halfway, `state` may name either image.
         image.keep(true);
         if is_received {
-            sync_directory(&home.folder)?;
+            home.folder.sync()?;
         }
         if !is_live {
             self.live().ahead_to = UNKNOWN;

@@ -1,8 +1,11 @@
 //! The log's files, which the crate raft-log keeps. Its methods block, except where they say otherwise.
+//!
+//! raft-log writes and syncs by itself, and its thread ends at the first failure. That failure is then given to the [`Folder`].
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +19,7 @@ use rustix::fs::{Advice, fadvise};
 use tokio::sync::oneshot;
 
 use super::file::{at, list};
+use super::folder::Folder;
 use super::mark::Mark;
 use super::record::Stored;
 use crate::types::{Entry, LogId, MAX_IO, Payload, Types, Vote, damaged, data_len};
@@ -83,6 +87,8 @@ pub(super) enum Edit {
 
 pub(super) struct Wal {
     log: RaftLog<Types>,
+    folder: Folder,
+    /// The folder `log` in that.
     path: PathBuf,
     mark: Arc<Mark>,
     /// The offsets of the open file, which count all bytes that the log has ever had.
@@ -102,17 +108,39 @@ fn end_of_files(path: &Path) -> io::Result<u64> {
     list(path)?.iter().filter_map(end).max().ok_or_else(|| at(path)(damaged("the log's files are missing")))
 }
 
-/// Fails if the files in a replica's folder end before its mark. It changes nothing.
-fn check_files(folder: &Path) -> io::Result<()> {
-    let path = folder.join("log");
-    check_end(&path, end_of_files(&path)?, Mark::read(folder)?)
-}
-
 fn check_end(path: &Path, end: u64, synced: u64) -> io::Result<()> {
     if end < synced {
         return Err(at(path)(damaged(format!("the log has lost its last {} bytes", synced - end))));
     }
     Ok(())
+}
+
+/// Makes the log's files read as the disk has them.
+///
+/// The records after the mark may be only in the page cache, because their process was killed or their sync has failed. They are written
+/// again. Merely dropping them could leave a torn log, whose replica needs both others to recover.
+fn reload_files(folder: &Folder, synced: u64) -> io::Result<()> {
+    for name in list(&folder.path().join("log"))? {
+        let Ok(start) = raft_log::chunked_wal::Config::parse_chunk_file_name(&name) else { continue };
+        let name = format!("log/{name}");
+        let offset = synced.saturating_sub(start);
+
+        let cached = folder.open_to_read(&name)?;
+        let mut reader = cached.reader();
+        let mut unsynced = Vec::new();
+        reader
+            .seek(SeekFrom::Start(offset))
+            .and_then(|_| reader.read_to_end(&mut unsynced))
+            .map_err(at(cached.path()))?;
+
+        // The pages are dropped first, because a file system may take a cached page's blocks for initialized when they are not.
+        let file = folder.open(&name)?;
+        if !unsynced.is_empty() {
+            file.change(|file| file.write_all_at(&unsynced, offset))?;
+            file.reload()?;
+        }
+    }
+    folder.sync_inner("log")
 }
 
 fn load(path: &Path, file_bytes: usize) -> io::Result<RaftLog<Types>> {
@@ -128,17 +156,19 @@ fn load(path: &Path, file_bytes: usize) -> io::Result<RaftLog<Types>> {
 
 impl Wal {
     /// Makes the log in a replica's folder.
-    pub(super) fn create(folder: &Path) -> io::Result<()> {
-        let path = folder.join("log");
+    pub(super) fn create(folder: &Folder) -> io::Result<()> {
+        let path = folder.path().join("log");
         std::fs::create_dir(&path).map_err(at(&path))?;
         Self::start(folder, load(&path, MAX_IO)?, MAX_IO).map(drop)
     }
 
     /// A log that has lost any part is refused. A replica that has forgotten a vote or entries must not take part in an election.
-    pub(super) fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
-        let path = folder.join("log");
-        let synced = Mark::read(folder)?;
-        check_files(folder)?;
+    pub(super) fn open(folder: &Folder, file_bytes: usize) -> io::Result<Self> {
+        let path = folder.path().join("log");
+        let synced = Mark::read(folder.path())?;
+        check_end(&path, end_of_files(&path)?, synced)?;
+        reload_files(folder, synced)?;
+
         let log = load(&path, file_bytes)?;
         // raft-log cuts off an end that has become zeroes, and begins a new file there. So a record must end at the mark.
         let open = log.stat().open_chunk;
@@ -152,31 +182,38 @@ impl Wal {
         Self::start(folder, log, file_bytes)
     }
 
-    fn start(folder: &Path, log: RaftLog<Types>, file_bytes: usize) -> io::Result<Self> {
+    fn start(folder: &Folder, log: RaftLog<Types>, file_bytes: usize) -> io::Result<Self> {
         let mark = Arc::new(Mark::open(folder)?);
-        let mut wal = Self { log, path: folder.join("log"), mark, open_file: 0..0, file_bytes, room: 0 };
-        // A process that was killed may have left entries that are readable, but not yet on the disk.
-        drop(wal.write(Vec::new())?);
-        wal.log.wait_worker_idle().map_err(at(&wal.path))?;
+        let path = folder.path().join("log");
+        let mut wal = Self { log, folder: folder.clone(), path, mark, open_file: 0..0, file_bytes, room: 0 };
+        // This syncs the file that raft-log may have begun, and moves the mark.
+        wal.write_and_wait(Vec::new())?;
         Ok(wal)
+    }
+
+    fn write_and_wait(&mut self, edits: Vec<Edit>) -> io::Result<()> {
+        drop(self.write(edits)?);
+        self.log.wait_worker_idle().map_err(|error| self.fail(error))?;
+        self.folder.check()
     }
 
     /// Begins a new file, so that the open one goes if all its entries are purged, and frees raft-log's buffers.
     pub(super) fn shrink(self) -> io::Result<Self> {
-        let Self { log, path, file_bytes, .. } = self;
+        // The removal of purged files follows the last sync, and a drop would only log its failure.
+        self.log.wait_worker_idle().map_err(|error| self.fail(error))?;
+        let Self { log, folder, path, file_bytes, .. } = self;
         drop(log);
+
         // raft-log closes a file only when it is full, which under this limit it is after any record.
-        let folder = path.parent().expect("the log is in a replica's folder");
-        let mut tiny = Self::start(folder, load(&path, 1)?, 1)?;
-        drop(tiny.write(tiny.vote().map(Edit::Vote).into_iter().collect())?);
-        tiny.log.wait_worker_idle().map_err(at(&path))?;
+        let tiny = load(&path, 1).map_err(|error| folder.fail(error))?;
+        let mut tiny = Self::start(&folder, tiny, 1)?;
+        tiny.write_and_wait(tiny.vote().map(Edit::Vote).into_iter().collect())?;
         drop(tiny);
-        Self::open(folder, file_bytes)
+        Self::open(&folder, file_bytes).map_err(|error| folder.fail(error))
     }
 
-    /// The replica's folder.
-    pub(super) fn folder(&self) -> &Path {
-        self.path.parent().expect("the log is in a replica's folder")
+    pub(super) fn folder(&self) -> &Folder {
+        &self.folder
     }
 
     pub(super) fn vote(&self) -> Option<Vote> {
@@ -229,10 +266,11 @@ impl Wal {
 
     /// Makes the edits and starts a sync, which the result waits for.
     pub(super) fn write(&mut self, edits: Vec<Edit>) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
+        self.folder.check()?;
         let room = Self::short(&edits).and_then(|len| self.room.checked_sub(len)).filter(|room| *room > 0);
         let (tell, told) = oneshot::channel();
         let file_before = self.open_file.start;
-        edits.into_iter().try_for_each(|edit| self.edit(edit)).map_err(|error| self.failure(error))?;
+        edits.into_iter().try_for_each(|edit| self.edit(edit)).map_err(|error| self.fail(error))?;
         self.room = room.unwrap_or_else(|| {
             let open = self.log.stat().open_chunk;
             self.open_file = open.global_start..open.global_end;
@@ -242,13 +280,13 @@ impl Wal {
         let is_full = self.open_file.start != file_before;
         let full_file = is_full.then(|| self.log.config().wal.chunk_path(ChunkId(file_before)));
         let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, full_file, tell };
-        self.log.flush(true, Some(synced)).map_err(|error| self.failure(error))?;
+        self.log.flush(true, Some(synced)).map_err(|error| self.fail(error))?;
         Ok(async { told.await.map_err(io::Error::other)? })
     }
 
-    /// Explains an edit or a sync that has failed. If raft-log's thread has ended, it knows why.
-    pub(super) fn failure(&self, error: io::Error) -> io::Error {
-        at(&self.path)(self.log.wait_worker_idle().err().unwrap_or(error))
+    /// Tells the folder of an edit or a sync that has failed. If raft-log's thread has ended, it knows why.
+    pub(super) fn fail(&self, error: io::Error) -> io::Error {
+        self.folder.fail(at(&self.path)(self.log.wait_worker_idle().err().unwrap_or(error)))
     }
 
     fn edit(&mut self, edit: Edit) -> io::Result<()> {

@@ -13,6 +13,7 @@ mod guest;
 mod history;
 mod idle;
 mod losses;
+mod pools;
 mod released;
 mod resize;
 mod rot;
@@ -113,6 +114,9 @@ fn main() -> ExitCode {
         transfers::an_image_waits_for_room,
         sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
+        pools::replicas_start_again_and_keep_answered_writes_after_all_pools_were_full,
+        pools::a_transfer_into_a_full_pool_is_repeated(false),
+        pools::a_transfer_into_a_full_pool_is_repeated(true),
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
         syncs::status_notices_a_dead_disk_below_a_quiet_volume,

@@ -19,6 +19,11 @@ const MAX_STALL: Duration = Duration::from_secs(20);
 const REPORT_LIFE: Duration = Duration::from_secs(15);
 
 impl Replica {
+    /// Why the replica stops, which raft may not know.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.volume.home().folder.failure().map(ToString::to_string).or_else(|| self.failure.get().cloned())
+    }
+
     pub(super) fn is_stalled(&self) -> bool {
         let election = Duration::from_millis(self.raft.config().election_timeout_min);
         self.log.disk_wait().max(self.volume.disk_wait()) >= (STALL_TIMEOUTS * election).clamp(MIN_STALL, MAX_STALL)
@@ -61,7 +66,7 @@ impl Replica {
         let is_lost = |(replica, peer): &(u64, Peer)| {
             self.host.peers.replica(&peer.address, *replica).is_some_and(|info| info.role() == Role::Failed)
         };
-        if self.failure.get().is_none() && others.iter().any(is_lost) {
+        if self.failure().is_none() && others.iter().any(is_lost) {
             // Without this replica there would be no quorum, and the rest of the volume could not be read either.
             return Status::new(Code::EIO, error.to_string());
         }

@@ -13,7 +13,7 @@ impl Replica {
     pub(in crate::node) async fn check_size(&self, size: u64) -> Result<(), Status> {
         check_volume_size(size).map_err(Status::invalid_argument)?;
         let home = self.volume.home().clone();
-        blocking(move || home.new_image(size).map(drop))
+        blocking(move || home.scratch_image(size).map(drop))
             .await
             .map_err(|error| Status::invalid_argument(error.to_string()))
     }

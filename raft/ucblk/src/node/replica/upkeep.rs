@@ -42,7 +42,7 @@ impl Upkeep {
     pub(in crate::node) async fn run(mut self, replica: Weak<Replica>) {
         while let Some(replica) = replica.upgrade() {
             let (metrics, name) = (replica.metrics(), replica.name());
-            if let Some(failure) = replica.failure.get() {
+            if let Some(failure) = replica.failure() {
                 tracing::error!("the replica of {name} stops: {failure}");
                 replica.hand_over().await;
                 let _ = replica.raft.shutdown().await;

@@ -8,7 +8,7 @@ use crate::store::sparse::bad_sectors;
 #[test]
 fn the_stored_hash_never_changes() {
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), 0, 8192).unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 8192).unwrap();
     image.write(0, &[[0; 4096], [7; 4096]].concat(), Rest::Checked).unwrap();
     let expected = [0, 0x63a6_bf87_74b6_859d].map(u64::to_le_bytes).concat();
     assert_eq!(std::fs::read(folder.path().join("hashes.0")).unwrap(), expected);
@@ -55,7 +55,7 @@ async fn a_bad_sector_fails_no_entry_and_is_repaired() {
 #[test]
 fn a_block_without_a_hash_takes_only_a_copy_of_the_same_moment() {
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), 0, 512).unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 512).unwrap();
     image.mark_damaged(&[0]).unwrap();
     let before = repair::begin(&image, 0).unwrap();
     image.write(0, &[2], Rest::Trusted).unwrap();
@@ -71,7 +71,7 @@ fn a_block_without_a_hash_takes_only_a_copy_of_the_same_moment() {
 #[test]
 fn a_copy_that_may_be_old_replaces_only_an_unreadable_block() {
     let folder = tempfile::tempdir().unwrap();
-    let image = Image::create(folder.path(), 0, 4096).unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 4096).unwrap();
     let marked = |byte| [Copy { bad: vec![0], ..copy(&[byte; 4096], false) }];
 
     // The disk has lost the hash of the second write.
@@ -91,7 +91,7 @@ fn store_with_crcs(folder: &Path, content: &[u8]) {
     let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
     std::fs::write(folder.join("sums.0"), crcs).unwrap();
     let state = proto::State { summed: identity().size, hashed: None, ..state::read(folder).unwrap() };
-    state::write(folder, &state).unwrap();
+    state::write(&Folder::new(folder), &state).unwrap();
 }
 
 /// Writes, steps of the migration, checkpoints and crashes take turns. A crash keeps or loses each page of checksums that is not synced.
@@ -172,7 +172,7 @@ fn a_lost_write_with_the_same_crc_is_noticed_before_the_migration_reaches_it() {
 #[tokio::test]
 async fn salvage_applies_a_log_up_to_its_torn_record() {
     let (root, folder, _) = in_directory();
-    let mut log = Log::open(&folder, FILE_BYTES).await.unwrap();
+    let mut log = Log::open(&Folder::new(&folder), FILE_BYTES).await.unwrap();
     let file = folder.join("log/r-00_000_000_000_000_000_000.wal");
     log.blocking_append([open_entry(), write(id(1, 1), 0, vec![1; 4096])]).await.unwrap();
     let last_record = file.metadata().unwrap().len();
@@ -193,7 +193,7 @@ fn a_read_that_skips_holes_sees_all_data_and_all_damage() {
         let mut rng = fastrand::Rng::with_seed(seed);
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data.0");
-        let image = Image::create(folder.path(), 0, SIZE).unwrap();
+        let image = Image::create(&Folder::new(folder.path()), 0, SIZE).unwrap();
         for _ in 0..4 {
             image.write(rng.u64(..SIZE * 5 / 4).min(SIZE - 5000), &[rng.u8(..4); 5000], Rest::Checked).unwrap();
         }

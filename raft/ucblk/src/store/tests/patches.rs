@@ -64,7 +64,7 @@ async fn an_interrupted_transfer_is_completed_by_the_log_or_by_the_next_one() {
         cut_off(&sent, &receiver, 2 + seed as usize / 2).await;
         apply(&mut sender, &entries[300..]).await;
         receiver.close().await;
-        receiver = Volume::open(folder.path(), 1, Arc::new(Transfers::new(u64::MAX))).unwrap();
+        receiver = Volume::open(&Folder::new(folder.path()), 1, Arc::new(Transfers::new(u64::MAX))).unwrap();
         if seed % 2 == 0 {
             apply(&mut receiver, &entries[100..200]).await;
         } else {

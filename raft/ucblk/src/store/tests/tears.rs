@@ -8,7 +8,7 @@ use crate::store::tear;
 async fn a_log_is_cut_at_its_first_damage_only_after_the_mark() {
     let (root, folder, _) = in_directory();
     let path = folder.join("log/r-00_000_000_000_000_000_000.wal");
-    let mut log = Log::open(&folder, FILE_BYTES).await.unwrap();
+    let mut log = Log::open(&Folder::new(&folder), FILE_BYTES).await.unwrap();
     let mut ends = Vec::new();
     for index in 0..4 {
         log.blocking_append([write(id(1, index), 0, vec![7; 100])]).await.unwrap();
@@ -23,9 +23,9 @@ async fn a_log_is_cut_at_its_first_damage_only_after_the_mark() {
         let mut damaged = whole.clone();
         damaged[at as usize] ^= 0x80;
         std::fs::write(&path, &damaged).unwrap();
-        Mark::open(&folder).unwrap().advance(ends[0]).unwrap();
+        Mark::open(&Folder::new(&folder)).unwrap().advance(ends[0]).unwrap();
 
-        let opened = Log::open(&folder, FILE_BYTES).await;
+        let opened = Log::open(&Folder::new(&folder), FILE_BYTES).await;
         let Some(last) = ends.iter().rposition(|end| *end <= at) else {
             assert!(opened.is_err() && !tear::is_noted(&folder).unwrap(), "byte {at}");
             assert_eq!(std::fs::read(&path).unwrap(), damaged);
@@ -34,7 +34,7 @@ async fn a_log_is_cut_at_its_first_damage_only_after_the_mark() {
         opened.unwrap().close().await;
         assert!(loss(&root).contains("was torn"));
 
-        let log = Log::open(&folder, FILE_BYTES).await.unwrap();
+        let log = Log::open(&Folder::new(&folder), FILE_BYTES).await.unwrap();
         assert_eq!(log.last(), Some(id(1, last as u64)));
         assert!(log.is_torn().await.unwrap());
         log.forget_tear().await.unwrap();
@@ -47,8 +47,8 @@ async fn a_log_is_cut_at_its_first_damage_only_after_the_mark() {
 async fn only_the_newest_file_of_a_log_with_a_mark_can_be_torn() {
     for (file, mark, last) in [(3, 1, Some(id(1, 8))), (2, 1, None), (3, 0, None)] {
         let (folder, files) = long_log().await;
-        Mark::open(folder.path()).unwrap().advance(mark).unwrap();
+        Mark::open(&Folder::new(folder.path())).unwrap().advance(mark).unwrap();
         poke(&files[file], 0, &[0; 4096]);
-        assert_eq!(Log::open(folder.path(), FILE_BYTES).await.ok().and_then(|log| log.last()), last);
+        assert_eq!(Log::open(&Folder::new(folder.path()), FILE_BYTES).await.ok().and_then(|log| log.last()), last);
     }
 }

@@ -1,0 +1,133 @@
+//! Disks that really lose writes. The cases need root and loop devices.
+//!
+//! Each disk is a file in a tmpfs, in which its free blocks are holes, as in a thin pool. While that is full, a write to such a block
+//! succeeds, its sync fails once, and the page cache keeps data that the disk lacks. Only a remount shows that.
+
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+use ucblk::proto::Role;
+
+use crate::bed::{Bed, eventually, filled, output, read, shell, write};
+use crate::files::Mount;
+
+const MIB: u64 = 1 << 20;
+
+/// The disk leaves room for its file system's journal and a few images, and the pool for all of the disk.
+const DISK_SIZE: &str = "128M";
+const POOL_SIZE: &str = "160M";
+
+/// Gives each of these nodes a thin disk.
+pub async fn on_thin_disks(bed: &Bed, nodes: &[usize]) -> Vec<Mount> {
+    let mut mounts = Vec::new();
+    for node in nodes {
+        mounts.extend([Mount(bed.dir(*node)), Mount(bed.root.join(format!("pool{node}")))]);
+        // The journal and the tables of the file system stay allocated, so it stays mounted while the pool is full.
+        bed.sh(&format!(
+            "PATH=$PATH:/usr/sbin; mkdir node{node} pool{node}; mount -t tmpfs -o size={POOL_SIZE} pool pool{node}
+             truncate -s {DISK_SIZE} pool{node}/disk; mkfs.ext4 -q -b 4096 -E lazy_itable_init=0 pool{node}/disk
+             fallocate -l {DISK_SIZE} pool{node}/disk; mount -o loop pool{node}/disk node{node}"
+        ))
+        .await;
+    }
+    mounts
+}
+
+pub async fn fill(bed: &Bed, node: usize) {
+    let line = format!(
+        "PATH=$PATH:/usr/sbin; sync -f node{node}; fstrim node{node}
+         mount -o remount,size=$(df -k --output=used pool{node} | tail -1 | tr -d ' ')k pool{node}"
+    );
+    // The pool cannot shrink if a write has just taken more of it.
+    eventually("the pool is full", async || output(shell(&bed.root, &line)).await.0.then_some(())).await;
+}
+
+pub async fn extend(bed: &Bed, node: usize) {
+    bed.sh(&format!("mount -o remount,size={POOL_SIZE} pool{node}")).await;
+}
+
+/// Kills the nodes that run, and starts the members with empty page caches.
+pub async fn remount(bed: &mut Bed) {
+    bed.nodes.clear();
+    for node in bed.members {
+        // A child of another case has copies of this process's descriptors until its `exec`.
+        let line = format!("umount node{node}");
+        eventually("it is unmounted", async || output(shell(&bed.root, &line)).await.0.then_some(())).await;
+        bed.sh(&format!("mount -o loop pool{node}/disk node{node}")).await;
+    }
+    bed.start_all().await;
+}
+
+async fn has_failed(bed: &Bed, node: usize) -> bool {
+    bed.log(node).contains("(os error") && bed.replica(node).await.role() == Role::Failed
+}
+
+pub async fn replicas_start_again_and_keep_answered_writes_after_all_pools_were_full() {
+    let mut bed = Bed::new("tcp", "--election-timeout 500");
+    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+    bed = bed.with_volume("1M").await;
+    let disk = bed.open().await;
+    write(&disk, 0, 1).await.unwrap();
+
+    for node in bed.members {
+        fill(&bed, node).await;
+    }
+    let outage = async {
+        bed.status_says("starts again when its disk").await;
+        for node in bed.members {
+            extend(&bed, node).await;
+        }
+    };
+    tokio::join!(disk.write(64 << 10, filled(2, 64 << 10)), outage).0.unwrap();
+    write(&disk, 0, 3).await.unwrap();
+    bed.becomes_well().await;
+
+    remount(&mut bed).await;
+    bed.becomes_well().await;
+    assert_eq!((read(&disk, 0).await.unwrap(), read(&disk, 20).await.unwrap()), (3, 2));
+}
+
+/// Writes 4 MiB that a checkpoint covers.
+async fn with_data(bed: &Bed) -> OpenVolume {
+    let disk = bed.open().await;
+    for at in 0..4 {
+        disk.write(at * MIB, filled(at + 1, MIB)).await.unwrap();
+    }
+    bed.outrun_logs(&disk, 4 * MIB).await;
+    disk
+}
+
+/// With `is_killed`, a new process finds the pages that the old one has failed to sync.
+pub async fn a_transfer_into_a_full_pool_is_repeated(is_killed: bool) {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M --transfer-rate 2M");
+    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+    bed = bed.with_volume("5M").await;
+    bed.becomes_well().await;
+
+    // A leader keeps no log for its predecessor.
+    let absent = bed.leader().await;
+    bed.kill(absent);
+    let disk = with_data(&bed).await;
+    bed.start(&[absent]).await;
+    eventually("the transfer begins", async || bed.log(absent).contains("receiving the image").then_some(())).await;
+    fill(&bed, absent).await;
+    eventually("the replica stops", async || {
+        // On a busy machine, the transfer may have ended before the pool was full.
+        write(&disk, 1024, 1).await.unwrap();
+        has_failed(&bed, absent).await.then_some(())
+    })
+    .await;
+
+    if is_killed {
+        bed.kill(absent);
+    }
+    extend(&bed, absent).await;
+    if is_killed {
+        bed.start(&[absent]).await;
+    }
+    bed.becomes_well().await;
+
+    remount(&mut bed).await;
+    let [a, b, c] = bed.members.map(|node| std::fs::read(bed.image(node)).unwrap()[..4 << 20].to_vec());
+    assert!(a == b && a == c, "a disk lacks blocks of the transfer");
+    bed.becomes_well().await;
+}
