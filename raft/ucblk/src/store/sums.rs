@@ -12,6 +12,8 @@
 //! blocks that end in their own CRC32C, as ext4's superblock does. It counts only for blocks without a hash. Each change goes to both
 //! files until `state` no longer names `sums.N`, so either release can take over after a crash at any moment.
 
+mod unsynced;
+
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +24,7 @@ use rustix::fs::SeekFrom;
 use super::folder::Folder;
 use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero};
 use crate::types::unique;
+use unsynced::{Entry, Unsynced};
 
 const HASH_BYTES: u64 = 8;
 const CRC_BYTES: u64 = 4;
@@ -78,6 +81,7 @@ pub(super) struct Coverage {
 /// The image's lock keeps changes apart from each other and from reads.
 pub(super) struct Sums {
     hashes: SparseFile,
+    unsynced: Mutex<Unsynced>,
     hashed: AtomicU64,
     crcs: Mutex<Option<Arc<SparseFile>>>,
     summed: AtomicU64,
@@ -102,7 +106,7 @@ impl Sums {
         let [hashes, _] = names(number);
         let hashes = SparseFile::reset(folder, &hashes, place(size, HASH_BYTES))?;
         hashes.keep(false);
-        Ok(Self { hashes, hashed: size.into(), crcs: None.into(), summed: 0.into() })
+        Ok(Self { hashes, unsynced: Mutex::default(), hashed: size.into(), crcs: None.into(), summed: 0.into() })
     }
 
     pub(super) fn open(folder: &Folder, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
@@ -121,7 +125,13 @@ impl Sums {
         };
 
         let hashed = coverage.hashed.unwrap_or(0).min(size).into();
-        Ok(Self { hashes, hashed, crcs: crcs.into(), summed: coverage.summed.min(size).into() })
+        Ok(Self {
+            hashes,
+            unsynced: Mutex::default(),
+            hashed,
+            crcs: crcs.into(),
+            summed: coverage.summed.min(size).into(),
+        })
     }
 
     /// Copies the files that [`Self::open`] needs to another folder.
@@ -154,7 +164,10 @@ impl Sums {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.each_file(|file, _| file.sync())
+        let began = self.unsynced.lock().unwrap().begin_sync();
+        self.each_file(|file, _| file.sync())?;
+        self.unsynced.lock().unwrap().end_sync(began);
+        Ok(())
     }
 
     /// The blocks below this offset have hashes. Does not block.
@@ -196,13 +209,14 @@ impl Sums {
     ) -> Result<Vec<Sum>, E> {
         let hashed = self.hashed();
         let summed = self.summed.load(Ordering::Acquire);
-        let hashes = read(&self.hashes, places(blocks, HASH_BYTES))?;
+        let mut hashes = read(&self.hashes, places(blocks, HASH_BYTES))?;
+        self.unsynced.lock().unwrap().correct(place(blocks.start, 1), hashes.as_chunks_mut().0);
         let crcs = match self.crcs() {
             Some(crcs) if blocks.end > hashed => read(&crcs, places(blocks, CRC_BYTES))?,
             _ => Vec::new(),
         };
 
-        let sum = |(index, entry): (usize, &[u8; 8])| {
+        let sum = |(index, entry): (usize, &Entry)| {
             let offset = blocks.start + index as u64 * BLOCK_BYTES;
             match u64::from_le_bytes(*entry) {
                 0 if offset >= hashed => match crcs.as_chunks().0.get(index) {
@@ -217,10 +231,20 @@ impl Sums {
         Ok(hashes.as_chunks().0.iter().enumerate().map(sum).collect())
     }
 
+    fn write_entries(&self, offset: u64, entries: &[Entry]) -> io::Result<()> {
+        self.hashes.write_over_errors(place(offset, HASH_BYTES), entries.as_flattened(), FILLER)?;
+
+        let mut unsynced = self.unsynced.lock().unwrap();
+        unsynced.insert(place(offset, 1), entries);
+        let is_full = unsynced.is_full();
+        drop(unsynced);
+        if is_full { self.sync() } else { Ok(()) }
+    }
+
     /// Records that these whole blocks are the right content at `offset`.
     pub(super) fn set(&self, offset: u64, blocks: &[u8]) -> io::Result<()> {
         let hashes: Vec<_> = blocks.chunks(BLOCK).map(|block| hash(block).to_le_bytes()).collect();
-        self.hashes.write_over_errors(place(offset, HASH_BYTES), hashes.as_flattened(), FILLER)?;
+        self.write_entries(offset, &hashes)?;
 
         let Some(file) = self.crcs() else { return Ok(()) };
         let crcs: Vec<_> = blocks.chunks(BLOCK).map(|block| crc(block).to_le_bytes()).collect();
@@ -228,13 +252,17 @@ impl Sums {
     }
 
     pub(super) fn set_zeroes(&self, blocks: &Range<u64>) -> io::Result<()> {
+        self.unsynced.lock().unwrap().remove(places(blocks, 1));
         self.each_file(|file, width| file.zero_over_errors(places(blocks, width), FILLER))
     }
 
     /// In `sums.N`, the random number serves as a CRC that does not match.
     pub(super) fn set_void(&self, offset: u64) -> io::Result<()> {
         let entry = (FIRST_VOID | unique()).min(u64::MAX - 1).to_le_bytes();
-        self.each_file(|file, width| file.write_over_errors(place(offset, width), &entry[..width as usize], FILLER))
+        self.write_entries(offset, &[entry])?;
+
+        let Some(file) = self.crcs() else { return Ok(()) };
+        file.write_over_errors(place(offset, CRC_BYTES), &entry[..CRC_BYTES as usize], FILLER)
     }
 
     pub(super) fn grow(&self, old: u64, new: u64) -> io::Result<()> {
@@ -247,7 +275,8 @@ impl Sums {
 
     /// The offset of the first block from `offset` on whose entry is allocated. If there is none, it is not inside the image.
     pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
-        let mut first = u64::MAX;
+        let unsynced = self.unsynced.lock().unwrap().first_from(place(offset, 1));
+        let mut first = unsynced.map_or(u64::MAX, |block| block * BLOCK_BYTES);
         self.each_file(|file, width| {
             first = first.min(file.seek(SeekFrom::Data(place(offset, width)))? / width * BLOCK_BYTES);
             Ok(())

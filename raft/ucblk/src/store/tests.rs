@@ -16,6 +16,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
 use raft_log::codeq::{Decode, Encode};
+use rustix::fs::FallocateFlags;
 use tempfile::TempDir;
 use ucrpc_openraft::SnapshotData;
 
@@ -389,6 +390,12 @@ fn loss(root: &TempDir) -> String {
 
 fn poke(path: &Path, offset: u64, bytes: &[u8]) {
     std::fs::File::options().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+}
+
+fn punch(path: &Path, range: std::ops::Range<u64>) {
+    let file = std::fs::File::options().write(true).open(path).unwrap();
+    let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+    rustix::fs::fallocate(file, flags, range.start, range.end - range.start).unwrap();
 }
 
 /// The size is no multiple of a block, and changes have any alignment.

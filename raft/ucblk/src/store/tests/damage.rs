@@ -36,6 +36,7 @@ async fn a_bad_sector_fails_no_entry_and_is_repaired() {
         let (root, folder, mut volume) = in_directory();
         apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 8192])]).await;
         let mut model = content(&volume).await;
+        volume.live().image.sync().unwrap();
         bad_sectors::add(folder.join(file), 0);
         assert!(loss(&root).contains("at byte 0 is unreadable"));
         assert_eq!(std::fs::read(root.path().join("image")).unwrap()[4096], 1);
@@ -206,4 +207,20 @@ fn a_read_that_skips_holes_sees_all_data_and_all_damage() {
         std::fs::write(&path, []).unwrap();
         assert!(image.inspect(0..SIZE).is_err());
     }
+}
+
+/// The write-back of both pages has failed, and they were evicted. No sync has reported that yet.
+#[test]
+fn a_block_that_is_lost_together_with_its_hash_is_damaged() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 4 * PIECE).unwrap();
+    image.write(3 * PIECE, &[1; 8192], Rest::Checked).unwrap();
+    image.zero(3 * PIECE..3 * PIECE + 4096, Rest::Checked).unwrap();
+    for name in ["data.0", "hashes.0"] {
+        let path = folder.path().join(name);
+        punch(&path, 0..path.metadata().unwrap().len());
+    }
+
+    assert_eq!(image.next_used(0).unwrap(), 3 * PIECE);
+    assert_eq!(image.inspect(0..4 * PIECE).unwrap().1, [3 * PIECE + 4096]);
 }

@@ -127,6 +127,7 @@ async fn only_blocks_that_differ_are_sent_also_if_their_crcs_are_equal() {
         [open_entry(), write(id(1, 1), 0, with_crc(1).repeat(256)), write(id(1, 2), 8192, with_crc(2).repeat(2))];
     let (_a, mut sender) = with_entries(&entries).await;
     let (folder, mut receiver) = with_entries(&entries[..2]).await;
+    receiver.live().image.sync().unwrap();
     let sums = std::fs::File::options().write(true).open(folder.path().join("hashes.0")).unwrap();
     [80, 8000].into_iter().for_each(|at| sums.write_all_at(b"rot", at).unwrap());
     let sent = checkpoint(&mut sender).await;
