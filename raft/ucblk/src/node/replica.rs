@@ -88,7 +88,7 @@ impl Replica {
         let config = Arc::new(settings.raft(election_timeout).validate().map_err(io::Error::other)?);
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
-            volume.live().replays_to = log.last();
+            volume.prepare_replay(log.last());
             log.check_reaches(checkpoint).map_err(at(folder.path()))?;
             blocking(move || whole.remove_other_images()).await?;
 
@@ -120,6 +120,21 @@ impl Replica {
             failure: OnceLock::new(),
             owner_wait: Mutex::default(),
         })
+    }
+
+    /// Closes a replica that will be opened again, after a checkpoint if it works.
+    pub(super) async fn stop(&self) {
+        let works = self.failure().is_none() && self.metrics().running_state.is_ok();
+        let _ = self.raft.shutdown().await;
+        if works && let Err(error) = self.save_at_stop().await {
+            tracing::warn!("{} stops without a checkpoint: {error}", self.name());
+        }
+        self.close().await;
+    }
+
+    async fn save_at_stop(&self) -> io::Result<()> {
+        self.log.sync().await?;
+        self.volume.save_at_stop(self.log.last()).await
     }
 
     pub(super) async fn close(&self) {

@@ -258,7 +258,7 @@ impl Replicas {
                 replica.name()
             );
 
-            replica.close().await;
+            replica.stop().await;
             if let Err(error) = self.start_with(replica.identity().id, timeout).await {
                 tracing::error!("a replica stays unused: {error}");
             }
@@ -274,6 +274,6 @@ impl Replicas {
 
     pub(super) async fn close(&self) {
         let _changing = self.changing.lock().await;
-        join_all(self.running().iter().map(|replica| replica.close())).await;
+        join_all(self.running().iter().map(|replica| replica.stop())).await;
     }
 }

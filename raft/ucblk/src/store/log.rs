@@ -203,6 +203,11 @@ impl Log {
         let _ = tokio::task::spawn_blocking(move || drop(shared.wal.lock().unwrap().take())).await;
     }
 
+    /// Waits until all earlier edits are on the disk.
+    pub(crate) async fn sync(&self) -> io::Result<()> {
+        self.finish(Edit::Sync).await
+    }
+
     /// Returns true from the cut of a torn end until [`Self::forget_tear`], also across restarts.
     pub(crate) async fn is_torn(&self) -> io::Result<bool> {
         self.shared.with_wal(|wal| tear::is_noted(wal.folder().path())).await
@@ -210,7 +215,7 @@ impl Log {
 
     /// Call it when all that the log may have lost has been appended again.
     pub(crate) async fn forget_tear(&self) -> io::Result<()> {
-        self.finish(Edit::Sync).await?;
+        self.sync().await?;
         self.shared.with_wal(|wal| tear::forget(wal.folder())).await
     }
 

@@ -86,6 +86,8 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
     let coverage = if sums.is_ok() { coverage } else { Coverage::default() };
     let image = Image::open_copy(&from, &to, state.image, size, coverage)?;
 
+    let is_uncertain = state::uncertain_to(state.stopped_at.map(Into::into), wal.last()).is_some();
+    let rest = if is_uncertain { Rest::Trusted } else { Rest::Checked };
     loop {
         let next = machine.meta.last_log_id.next_index();
         let entries = wal.read(next..u64::MAX, BATCH_BYTES)?;
@@ -99,9 +101,9 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
         }
         for entry in entries {
             match machine.apply(entry).1 {
-                Some(Effect::Write { offset, data }) => image.write(offset, &data, Rest::Trusted)?,
-                Some(Effect::Zero(range)) => image.zero(range, Rest::Trusted)?,
-                Some(Effect::Grow(size)) => image.grow(size, Rest::Trusted)?,
+                Some(Effect::Write { offset, data }) => image.write(offset, &data, rest)?,
+                Some(Effect::Zero(range)) => image.zero(range, rest)?,
+                Some(Effect::Grow(size)) => image.grow(size, rest)?,
                 Some(Effect::Checksum { .. }) | None => {}
             }
         }

@@ -8,7 +8,7 @@ use prost::Message;
 use super::file::{FORMAT, at, check_format};
 use super::folder::Folder;
 use crate::proto::State;
-use crate::types::damaged;
+use crate::types::{LogId, damaged};
 
 const MAGIC: &[u8; 8] = b"ucblkvol";
 
@@ -27,6 +27,11 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<State> {
         }
         _ => Err(broken()),
     }
+}
+
+/// The last entry whose change a crash may have left without its checksum, for a log that ends at `last`.
+pub(super) fn uncertain_to(stopped_at: Option<LogId>, last: Option<LogId>) -> Option<LogId> {
+    if stopped_at == last { None } else { last }
 }
 
 pub(super) fn read(folder: &Path) -> io::Result<State> {

@@ -1,5 +1,6 @@
 //! openraft's state machine: applies entries to the image, and makes checkpoints.
 
+mod checkpoint;
 pub(crate) mod intake;
 
 use std::collections::VecDeque;
@@ -11,16 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
+use openraft::LogIdOptionExt;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
-use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
 use super::changes::Changes;
 use super::file::{at, blocking, list};
 use super::folder::Folder;
 use super::frozen::Frozen;
-use super::image::{Image, PIECE, Rest, Synced};
+use super::image::{Image, PIECE, Rest};
 use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
@@ -31,6 +32,7 @@ use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
 use crate::proto::{ChecksumReply, Identity, Ownership, Patch, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
+use checkpoint::{Checkpoint, Occasion};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
 const CHECKSUMS: usize = 64;
@@ -58,6 +60,10 @@ struct Shared {
     may_save: Mutex<bool>,
     /// Held while entries change the image. It is false after [`Volume::close`].
     may_apply: Mutex<bool>,
+    /// Held while raft applies entries. It is false if that has ended early, and `Live::machine` may be ahead of the image.
+    is_applied: tokio::sync::Mutex<bool>,
+    /// See `State::stopped_at`, as it was at the opening.
+    stopped_at: Option<LogId>,
     /// What clients are reading as snapshots.
     frozen: Mutex<Vec<Weak<Frozen>>>,
     /// Each transfer that may still change the image has a clone.
@@ -76,7 +82,7 @@ pub(crate) struct Live {
     /// The weight of the entries since the last checkpoint began.
     pub(crate) unsaved_bytes: u64,
     pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
-    /// The last entry that the log had when the replica was opened.
+    /// The last entry that the log had when the replica was opened, unless that had stopped in order.
     pub(crate) replays_to: Option<LogId>,
     /// Changes before a batch of entries or a transfer changes the image.
     revision: u64,
@@ -137,7 +143,7 @@ impl Volume {
 
     /// Changes no file, except that it starts `hashes.N` for an image without hashes.
     pub(crate) fn open(folder: &Folder, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, .. } =
+        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, stopped_at, .. } =
             state::read(folder.path())?;
         let volume = volume
             .filter(|volume| volume.id == id)
@@ -179,6 +185,8 @@ impl Volume {
             intakes: Arc::default(),
             may_save: true.into(),
             may_apply: true.into(),
+            is_applied: true.into(),
+            stopped_at: stopped_at.map(Into::into),
             frozen: Mutex::default(),
             readers: Semaphore::new(READERS),
             accesses: Pending::default(),
@@ -195,6 +203,11 @@ impl Volume {
             _ => false,
         };
         list(folder.path())?.iter().filter(is_other).try_for_each(|name| folder.remove(name))
+    }
+
+    /// Call it before the first entry is applied, with the last one of the log.
+    pub(crate) fn prepare_replay(&self, last: Option<LogId>) {
+        self.live().replays_to = state::uncertain_to(self.0.stopped_at, last);
     }
 
     /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again,
@@ -369,93 +382,6 @@ impl Volume {
             }),
         })
     }
-
-    /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
-    fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
-        let _saving = self.0.saving.lock().unwrap();
-        let synced = image.sync_for_state()?;
-        let may_save = self.0.may_save.lock().unwrap();
-        if !*may_save {
-            return Err(io::Error::other("the replica is closed"));
-        }
-        let is_live = Arc::ptr_eq(&image, &self.live().image);
-        if !is_received && (!is_live || machine.meta.last_log_id < self.live().saved.meta.last_log_id) {
-            return Ok(());
-        }
-        // If the rename fails halfway, `state` may name either image.
-        image.keep(true);
-        if is_received {
-            home.folder.sync()?;
-        }
-        if !is_live {
-            self.live().ahead_to = UNKNOWN;
-        }
-        self.write_state(&machine, &image, synced)?;
-        let mut live = self.live();
-        if !is_live {
-            std::mem::replace(&mut live.image, image).keep(false);
-            live.revise();
-            live.complete_to = 0;
-        }
-        if is_received {
-            *home.changes.lock().unwrap() = Changes::new(live.image.size(), machine.meta.last_log_id.next_index());
-            (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
-        }
-        live.saved = machine;
-        Ok(())
-    }
-
-    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, coverage }: Synced) -> io::Result<()> {
-        let Live { patched_to, ahead_to, .. } = *self.live();
-        let state = State {
-            volume: Some(self.home().identity(size)),
-            replica: self.replica(),
-            image: image.number,
-            machine: Some(machine.into()),
-            summed: coverage.summed,
-            hashed: coverage.hashed,
-            patched_to,
-            ahead_to,
-            ..State::default()
-        };
-        state::write(&self.home().folder, &state)?;
-        image.note_saved(coverage);
-        Ok(())
-    }
-
-    /// Records how far the image has checksums. An idle volume has no checkpoints that would.
-    pub(crate) async fn save_summed(&self) -> io::Result<()> {
-        let volume = self.clone();
-        blocking(move || volume.rewrite_state()).await
-    }
-
-    /// Writes the last checkpoint again, with what is known of the image now.
-    fn rewrite_state(&self) -> io::Result<()> {
-        let _saving = self.0.saving.lock().unwrap();
-        let image = self.live().image.clone();
-        let synced = image.sync_for_state()?;
-        let may_save = self.0.may_save.lock().unwrap();
-        let saved = Some(self.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
-        saved.filter(|_| *may_save).map_or(Ok(()), |saved| self.write_state(&saved, &image, synced))
-    }
-
-    fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {
-        let snapshot =
-            Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone(), base: None };
-        SnapshotOf::<Types, _> { meta: machine.meta.clone(), snapshot }
-    }
-}
-
-/// The state between two batches, which becomes a checkpoint while later entries are applied.
-pub(crate) struct Checkpoint(Volume, SnapshotOf<Types, Snapshot>);
-
-impl RaftSnapshotBuilder<Types> for Checkpoint {
-    type SnapshotData = Snapshot;
-
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Snapshot>> {
-        let (volume, snapshot) = (self.0.clone(), self.1.snapshot.clone());
-        blocking(move || volume.save(snapshot, false)).await.map(|()| self.1.clone())
-    }
 }
 
 impl RaftStateMachine<Types> for Volume {
@@ -471,6 +397,9 @@ impl RaftStateMachine<Types> for Volume {
         &mut self,
         mut entries: S,
     ) -> io::Result<()> {
+        let mut is_applied = self.0.is_applied.lock().await;
+        *is_applied = false;
+
         let mut has_more = true;
         while has_more {
             let (mut effects, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -492,6 +421,8 @@ impl RaftStateMachine<Types> for Volume {
             self.live().unsaved_bytes += bytes as u64;
             answers.into_iter().for_each(|(responder, outcome)| responder.send(outcome));
         }
+
+        *is_applied = true;
         Ok(())
     }
 
@@ -503,7 +434,7 @@ impl RaftStateMachine<Types> for Volume {
 
     async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
         let volume = self.clone();
-        blocking(move || volume.save(snapshot, true)).await
+        blocking(move || volume.save(snapshot, Occasion::Transfer)).await
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {

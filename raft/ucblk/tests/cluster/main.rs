@@ -95,6 +95,7 @@ fn main() -> ExitCode {
         rot::a_thousand_flipped_bits_are_repaired,
         rot::a_stale_superblock_is_noticed,
         rot::a_damaged_block_that_is_written_in_part_is_repaired,
+        rot::an_orderly_restart_gives_no_damaged_block_a_hash,
         rot::the_only_good_copy_is_on_a_node_that_needs_a_transfer,
         rot::a_lost_checksum_brings_no_old_block_back,
         rot::only_a_block_without_a_good_copy_fails,

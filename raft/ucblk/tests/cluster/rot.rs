@@ -200,6 +200,27 @@ pub async fn a_damaged_block_that_is_written_in_part_is_repaired() {
     images_become_equal(&bed).await;
 }
 
+pub async fn an_orderly_restart_gives_no_damaged_block_a_hash() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("2M").await;
+    let disk = bed.open().await;
+    write(&disk, 0, 1).await.unwrap();
+    bed.purge_logs(&disk, MIB).await;
+
+    // No regular checkpoint may cover the next write.
+    bed.nodes.clear();
+    bed.options = vec!["--election-timeout=1000".to_owned()];
+    bed.start_all().await;
+    disk.write(0, filled(2, 512)).await.unwrap();
+    all_have_applied(&bed).await;
+
+    assert!(bed.nodes.remove(&0).unwrap().terminate().await);
+    bed.flip(0, 3000, 0);
+    bed.refuses("salvage node0 v saved", "does not match its checksum").await;
+    bed.start(&[0]).await;
+    bed.becomes_well().await;
+    bed.assert_equal_images().await;
+}
+
 /// Writes 7 to the first block, and kills the leader when its checkpoint has that. The next leader keeps no log for it.
 async fn without_the_first_leader() -> (Bed, OpenVolume, usize) {
     let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("2M").await;

@@ -224,3 +224,37 @@ fn a_block_that_is_lost_together_with_its_hash_is_damaged() {
     assert_eq!(image.next_used(0).unwrap(), 3 * PIECE);
     assert_eq!(image.inspect(0..4 * PIECE).unwrap().1, [3 * PIECE + 4096]);
 }
+
+/// One sector of each of two blocks is written, and another one rots while the replica is stopped. The second write is not applied yet.
+#[tokio::test]
+async fn only_a_replay_after_a_crash_trusts_the_rest_of_a_block() {
+    let sector = |index, offset| write(id(1, index), offset, vec![2; 512]);
+    let log = [open_entry(), write(id(1, 1), 0, vec![1; 8192]), sector(2, 0), sector(3, 4096), sector(4, PIECE)];
+    for (last_at_start, bad) in [(3, vec![0, 4096]), (4, vec![0])] {
+        let (_root, folder, mut volume) = in_directory();
+        apply(&mut volume, &log[..3]).await;
+        volume.save_at_stop(Some(id(1, 3))).await.unwrap();
+        [3000, 7000].into_iter().for_each(|offset| poke(&folder.join("data.0"), offset, b"rot"));
+
+        // A longer log shows that the replica has run since.
+        let mut volume = reopen(&folder);
+        volume.prepare_replay(Some(id(1, last_at_start)));
+        assert_eq!(volume.applied_state().await.unwrap().0, Some(id(1, 2)));
+        apply(&mut volume, &log[3..=last_at_start as usize]).await;
+        assert_eq!(volume.live().image.inspect(0..8192).unwrap().1, bad);
+    }
+}
+
+#[tokio::test]
+async fn a_stop_during_the_replay_after_a_crash_leaves_the_rest_of_that_to_the_next_start() {
+    let (_root, folder, mut volume) = in_directory();
+    poke(&folder.join("data.0"), 0, &[2; 512]);
+    volume.prepare_replay(Some(id(1, 1)));
+    apply(&mut volume, &[open_entry()]).await;
+    volume.save_at_stop(Some(id(1, 1))).await.unwrap();
+
+    let mut volume = reopen(&folder);
+    volume.prepare_replay(Some(id(1, 1)));
+    apply(&mut volume, &[write(id(1, 1), 0, vec![2; 512])]).await;
+    assert_eq!(content(&volume).await[511..513], [2, 0]);
+}
