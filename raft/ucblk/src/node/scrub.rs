@@ -1,5 +1,5 @@
 //! A node's background work on images: it repairs known damage, makes the hashes that are missing, records how far transfers have
-//! reached, and reads all data slowly.
+//! reached, and reads all data slowly from the disk.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -136,7 +136,7 @@ async fn scrub_range(replicas: &Replicas, volume: u64, mut range: Range<u64>, pa
         let Ok(replica) = replicas.get(volume) else { return };
         let image = replica.volume.live().image.clone();
         let offset = replica.volume.next_used(image.clone(), range.start).await.unwrap_or(range.start);
-        if let Err(error) = replica.volume.inspect(image.clone(), offset).await {
+        if let Err(error) = replica.volume.scrub(image.clone(), offset).await {
             tracing::error!("the scrub cannot read {} at byte {offset}: {error}", replica.name());
             return image.note_damage(offset);
         }

@@ -13,7 +13,7 @@ use std::{fmt, io};
 use rustix::fs::SeekFrom;
 
 use super::folder::Folder;
-use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero, runs};
+use super::sparse::{BLOCK, BLOCK_BYTES, Source, SparseFile, is_zero, runs};
 use super::sums::{Coverage, Sum, Sums, hash};
 use crate::proto::ChecksumReply;
 use crate::types::{MAX_IO, unique};
@@ -251,15 +251,15 @@ impl Image {
     }
 
     /// Reads the blocks that a range touches. It fails only if a file is too short or the image is closed. The caller holds `access`.
-    fn examine(&self, range: &Range<u64>) -> io::Result<Examined> {
+    fn examine(&self, range: &Range<u64>, source: Source) -> io::Result<Examined> {
         self.check_open()?;
         let blocks = self.data.widen(range);
-        let sums = self.sums.read(&blocks)?;
+        let sums = self.sums.read(&blocks, source)?;
         let with_data = sums.iter().filter(|sum| !sum.is_of_zeroes()).count();
         let (data, unreadable) = if (with_data + 1) * SPARSE <= sums.len() {
-            self.read_around_holes(&blocks, &sums)?
+            self.read_around_holes(&blocks, &sums, source)?
         } else {
-            self.data.read_around_errors(blocks.clone(), 0)?
+            self.data.read_around_errors(blocks.clone(), 0, source)?
         };
 
         self.check_open()?;
@@ -268,7 +268,7 @@ impl Image {
 
     /// Gives the result of [`SparseFile::read_around_errors`], whatever `sums` has. Those only suggest where a run of data ends, which the
     /// file system is slow to find in a large file.
-    fn read_around_holes(&self, blocks: &Range<u64>, sums: &[Sum]) -> io::Result<(Vec<u8>, Vec<u64>)> {
+    fn read_around_holes(&self, blocks: &Range<u64>, sums: &[Sum], source: Source) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let mut data = vec![0; (blocks.end - blocks.start) as usize];
         let mut all_unreadable = Vec::new();
         let mut offset = blocks.start;
@@ -285,7 +285,7 @@ impl Image {
             // Written zeroes are allocated, and their checksums do not tell where they end.
             offset = if run == 0 { blocks.end } else { blocks.end.min(start + run * BLOCK_BYTES) };
 
-            let (part, unreadable) = self.data.read_around_errors(start..offset, 0)?;
+            let (part, unreadable) = self.data.read_around_errors(start..offset, 0, source)?;
             data[skipped..][..part.len()].copy_from_slice(&part);
             all_unreadable.extend(unreadable);
         }
@@ -309,9 +309,24 @@ impl Image {
 
     /// Returns the data as it is, and the offsets of its damaged blocks, which it notes for a repair.
     pub(super) fn inspect(&self, range: Range<u64>) -> io::Result<(Vec<u8>, Vec<u64>)> {
+        self.inspect_in(range, Source::Cache)
+    }
+
+    /// As [`Self::inspect`], but for what the disk has, whatever the page cache does.
+    pub(super) fn inspect_disk(&self, range: Range<u64>) -> io::Result<(Vec<u8>, Vec<u64>)> {
+        self.inspect_in(range, Source::Disk)
+    }
+
+    fn inspect_in(&self, range: Range<u64>, source: Source) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let _access = self.access.read().unwrap();
-        let examined = self.examine(&range)?;
+        let examined = self.examine(&range, source)?;
         let bad: Vec<_> = examined.blocks().filter(Block::is_damaged).map(|block| block.offset).collect();
+        if source == Source::Disk && !bad.is_empty() {
+            // Otherwise the repair might find intact pages in the cache, and write nothing.
+            self.sums.evict(&self.data.widen(&range))?;
+            self.data.evict(range.clone());
+        }
+
         bad.iter().for_each(|offset| self.note_damage(*offset));
         Ok((examined.narrow(&range), bad))
     }
@@ -344,7 +359,7 @@ impl Image {
 
     /// Lets `work` change a part of the block with the byte `at`, and tells it whether that is readable. The caller holds `access`.
     fn change_part(&self, at: u64, rest: Rest, work: impl FnOnce(bool) -> io::Result<()>) -> io::Result<()> {
-        let before = self.examine(&(at..at + 1))?;
+        let before = self.examine(&(at..at + 1), Source::Cache)?;
         let block = before.blocks().next().expect("the byte is inside the image");
         let is_readable = block.data.is_some();
         let is_trusted = rest == Rest::Trusted && is_readable && matches!(block.sum, Sum::Hash(_) | Sum::Crc(_));
@@ -359,7 +374,7 @@ impl Image {
             return Ok(());
         }
 
-        let after = self.examine(&(at..at + 1))?;
+        let after = self.examine(&(at..at + 1), Source::Cache)?;
         if after.unreadable.is_empty() { self.sums.set(after.offset, &after.data) } else { self.void(after.offset) }
     }
 
@@ -414,7 +429,7 @@ impl Image {
     pub(super) fn revise<'a>(&self, offset: u64, mut decide: impl FnMut(&Block) -> Remedy<'a>) -> io::Result<Vec<Sum>> {
         let _access = self.access.write().unwrap();
         let piece = self.piece(offset);
-        let examined = self.examine(&piece)?;
+        let examined = self.examine(&piece, Source::Cache)?;
         let mut right = Vec::new();
         let mut is_intact = true;
         let mut replaces_void = false;
@@ -445,7 +460,7 @@ impl Image {
         } else {
             self.note_damage(offset);
         }
-        self.sums.read(&piece)
+        self.sums.read(&piece, Source::Cache)
     }
 
     /// Gives each block of the piece at `offset` a hash if it matches its CRC. One that does not stays damaged. The blocks before the
@@ -539,7 +554,7 @@ impl Image {
         Ok(if first < self.data.size() { first - first % PIECE } else { self.data.size() })
     }
 
-    /// The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.
+    /// Sums up what the disk has. The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.
     pub(super) fn checksum(&self, range: Range<u64>) -> io::Result<ChecksumReply> {
         let mut reply = ChecksumReply::default();
         let mut hashes = Vec::new();
@@ -548,7 +563,7 @@ impl Image {
             // Blocks count from the start of the range, wherever the file system's own begin.
             let start = piece.start - (piece.start - range.start) % BLOCK_BYTES;
             offset = range.end.min(start + PIECE);
-            let (data, bad) = self.inspect(start..offset)?;
+            let (data, bad) = self.inspect_disk(start..offset)?;
             reply.is_damaged |= !bad.is_empty();
             reply.damaged_blocks.extend(bad);
             reply.damaged_blocks.truncate(MAX_NAMED);

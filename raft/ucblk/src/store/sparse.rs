@@ -5,12 +5,13 @@ pub(super) mod bad_sectors;
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
+use std::num::NonZero;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use rustix::fs::{FallocateFlags, SeekFrom};
+use rustix::fs::{Advice, FallocateFlags, Mode, OFlags, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::file::at;
@@ -20,6 +21,18 @@ use crate::types::{MAX_IO, damaged};
 /// The unit of holes and of checksums.
 pub(super) const BLOCK: usize = 4096;
 pub(super) const BLOCK_BYTES: u64 = BLOCK as u64;
+
+/// Linux caches a file in units of up to this size, and drops only whole ones.
+const LARGEST_FOLIO: u64 = 2 << 20;
+
+/// Where a read gets its data.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Source {
+    /// The page cache, as far as that has it.
+    Cache,
+    /// The disk. Linux first writes the dirty pages of the range there.
+    Disk,
+}
 
 pub(super) struct SparseFile {
     /// `None` only while it is dropped.
@@ -94,7 +107,7 @@ impl SparseFile {
         let mut offset = 0;
         let mut all_unreadable = Vec::new();
         while let Some(piece) = source.next_piece(offset..size)? {
-            let (data, unreadable) = source.read_around_errors(piece.clone(), filler)?;
+            let (data, unreadable) = source.read_around_errors(piece.clone(), filler, Source::Cache)?;
             all_unreadable.extend(unreadable);
             let mut full = runs(&data).filter(|(_, is_zero)| !is_zero);
             full.try_for_each(|(run, _)| copy.write(piece.start + run.start as u64, &data[run]))?;
@@ -150,9 +163,48 @@ impl SparseFile {
         (read == Ok(data.len())).then_some(data)
     }
 
+    /// Asks Linux to drop the clean pages of a range, and perhaps some around it.
+    pub(super) fn evict(&self, range: Range<u64>) {
+        let start = range.start - range.start % LARGEST_FOLIO;
+        let len = range.end.next_multiple_of(LARGEST_FOLIO) - start;
+        let _ = rustix::fs::fadvise(self.reader(), start, NonZero::new(len), Advice::DontNeed);
+    }
+
+    /// Reads with `O_DIRECT`, for which the offset, the length and the memory must be aligned. `None` if the file system refuses that.
+    fn read_directly(&self, offset: u64, data: &mut [u8]) -> Option<io::Result<()>> {
+        let file =
+            rustix::fs::open(self.path(), OFlags::RDONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        let skipped = (offset % BLOCK_BYTES) as usize;
+        let needed = skipped + data.len();
+        let mut memory = vec![0; needed.next_multiple_of(BLOCK) + BLOCK];
+        let padding = memory.as_ptr().align_offset(BLOCK);
+        let blocks = &mut memory[padding..][..needed.next_multiple_of(BLOCK)];
+
+        match rustix::io::retry_on_intr(|| rustix::io::pread(&file, &mut *blocks, offset - skipped as u64)) {
+            Err(Errno::INVAL) => None,
+            Err(error) => Some(Err(error.into())),
+            // A read may also stop short at a bad sector.
+            Ok(len) if len < needed => Some(Err(Errno::IO.into())),
+            Ok(_) => {
+                data.copy_from_slice(&blocks[skipped..needed]);
+                Some(Ok(()))
+            }
+        }
+    }
+
+    fn read_disk(&self, offset: u64, data: &mut [u8]) -> io::Result<()> {
+        self.read_directly(offset, data).unwrap_or_else(|| {
+            self.evict(offset..offset + data.len() as u64);
+            self.reader().read_exact_at(data, offset)
+        })
+    }
+
     /// Reads into `data`, and returns false if the disk fails that. A file that is too short is an error.
-    fn is_read(&self, offset: u64, data: &mut [u8]) -> io::Result<bool> {
-        let read = self.reader().read_exact_at(data, offset);
+    fn is_read(&self, offset: u64, data: &mut [u8], source: Source) -> io::Result<bool> {
+        let read = match source {
+            Source::Cache => self.reader().read_exact_at(data, offset),
+            Source::Disk => self.read_disk(offset, data),
+        };
         #[cfg(test)]
         let read = read.and(bad_sectors::read(self.path(), offset, data.len()));
         match read {
@@ -162,18 +214,28 @@ impl SparseFile {
     }
 
     /// Returns the data with `filler` in the blocks that cannot be read, and the offsets of those.
-    pub(super) fn read_around_errors(&self, range: Range<u64>, filler: u8) -> io::Result<(Vec<u8>, Vec<u64>)> {
+    pub(super) fn read_around_errors(
+        &self,
+        range: Range<u64>,
+        filler: u8,
+        source: Source,
+    ) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let mut data = vec![0; (range.end - range.start) as usize];
         let mut unreadable = Vec::new();
-        if self.is_read(range.start, &mut data)? {
+        if self.is_read(range.start, &mut data, source)? {
             return Ok((data, unreadable));
+        }
+        if source == Source::Disk {
+            // Such a read also fails at the end of a short file, and if a write-back has failed.
+            self.check_size()?;
+            self.sync()?;
         }
 
         for block in self.widen(&range).step_by(BLOCK) {
             let start = block.max(range.start);
             let end = range.end.min(block + BLOCK_BYTES);
             let part = &mut data[(start - range.start) as usize..(end - range.start) as usize];
-            if !self.is_read(start, part)? {
+            if !self.is_read(start, part, source)? {
                 part.fill(filler);
                 unreadable.push(block);
             }
@@ -238,7 +300,7 @@ impl SparseFile {
             let mut is_explained = false;
             for edge in [range.start, range.end - 1] {
                 let block = self.widen(&(edge..edge + 1));
-                let (filled, unreadable) = self.read_around_errors(block.clone(), filler)?;
+                let (filled, unreadable) = self.read_around_errors(block.clone(), filler, Source::Cache)?;
                 if !unreadable.is_empty() {
                     self.put(file, block.start, &filled)?;
                     is_explained = true;

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex};
 use rustix::fs::SeekFrom;
 
 use super::folder::Folder;
-use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero};
+use super::sparse::{BLOCK, BLOCK_BYTES, Source, SparseFile, is_zero};
 use crate::types::unique;
 use unsynced::{Entry, Unsynced};
 
@@ -195,22 +195,34 @@ impl Sums {
 
     /// Does not block, and returns `None` unless the entries are in the page cache.
     pub(super) fn try_read(&self, blocks: &Range<u64>) -> Option<Vec<Sum>> {
-        self.read_with(blocks, |file, range| file.try_read(range).ok_or(())).ok()
+        self.read_with(blocks, Source::Cache, |file, range| file.try_read(range).ok_or(())).ok()
     }
 
-    pub(super) fn read(&self, blocks: &Range<u64>) -> io::Result<Vec<Sum>> {
-        self.read_with(blocks, |file, range| Ok(file.read_around_errors(range, FILLER)?.0))
+    pub(super) fn read(&self, blocks: &Range<u64>, source: Source) -> io::Result<Vec<Sum>> {
+        self.read_with(blocks, source, |file, range| Ok(file.read_around_errors(range, FILLER, source)?.0))
+    }
+
+    /// Makes later reads get the entries of these blocks from the disk.
+    pub(super) fn evict(&self, blocks: &Range<u64>) -> io::Result<()> {
+        self.sync()?;
+        self.each_file(|file, width| {
+            file.evict(places(blocks, width));
+            Ok(())
+        })
     }
 
     fn read_with<E>(
         &self,
         blocks: &Range<u64>,
+        source: Source,
         read: impl Fn(&SparseFile, Range<u64>) -> Result<Vec<u8>, E>,
     ) -> Result<Vec<Sum>, E> {
         let hashed = self.hashed();
         let summed = self.summed.load(Ordering::Acquire);
         let mut hashes = read(&self.hashes, places(blocks, HASH_BYTES))?;
-        self.unsynced.lock().unwrap().correct(place(blocks.start, 1), hashes.as_chunks_mut().0);
+        if source == Source::Cache {
+            self.unsynced.lock().unwrap().correct(place(blocks.start, 1), hashes.as_chunks_mut().0);
+        }
         let crcs = match self.crcs() {
             Some(crcs) if blocks.end > hashed => read(&crcs, places(blocks, CRC_BYTES))?,
             _ => Vec::new(),

@@ -257,6 +257,11 @@ impl Volume {
         self.access(move || image.inspect(image.piece(offset))).await
     }
 
+    /// Reads the piece at `offset` from the disk, and notes its damage for a repair.
+    pub(crate) async fn scrub(&self, image: Arc<Image>, offset: u64) -> io::Result<()> {
+        self.access(move || image.inspect_disk(image.piece(offset)).map(drop)).await
+    }
+
     /// The offset of the first piece from `offset` on that is not all a hole, or else that of the last piece.
     pub(crate) async fn next_used(&self, image: Arc<Image>, offset: u64) -> io::Result<u64> {
         let last = image.size() - 1;

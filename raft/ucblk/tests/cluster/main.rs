@@ -118,6 +118,7 @@ fn main() -> ExitCode {
         pools::replicas_start_again_and_keep_answered_writes_after_all_pools_were_full,
         pools::a_transfer_into_a_full_pool_is_repeated(false),
         pools::a_transfer_into_a_full_pool_is_repeated(true),
+        pools::verify_and_the_scrub_read_the_disk,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
         syncs::status_notices_a_dead_disk_below_a_quiet_volume,

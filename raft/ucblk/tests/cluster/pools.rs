@@ -3,11 +3,13 @@
 //! Each disk is a file in a tmpfs, in which its free blocks are holes, as in a thin pool. While that is full, a write to such a block
 //! succeeds, its sync fails once, and the page cache keeps data that the disk lacks. Only a remount shows that.
 
+use std::os::unix::fs::FileExt;
+
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
 
-use crate::bed::{Bed, eventually, filled, output, read, shell, write};
+use crate::bed::{BLOCK, Bed, eventually, filled, output, read, shell, write};
 use crate::files::Mount;
 
 const MIB: u64 = 1 << 20;
@@ -130,4 +132,50 @@ pub async fn a_transfer_into_a_full_pool_is_repeated(is_killed: bool) {
     let [a, b, c] = bed.members.map(|node| std::fs::read(bed.image(node)).unwrap()[..4 << 20].to_vec());
     assert!(a == b && a == c, "a disk lacks blocks of the transfer");
     bed.becomes_well().await;
+}
+
+/// Where a node's disk has blocks that are filled with `value`. Those of the log are not aligned.
+fn blocks_on_disk(bed: &Bed, node: usize, value: u64) -> Vec<u64> {
+    let disk = std::fs::read(bed.root.join(format!("pool{node}/disk"))).unwrap();
+    let wanted = filled(value, BLOCK);
+    let blocks = (0..).step_by(BLOCK as usize).zip(disk.chunks(BLOCK as usize));
+    blocks.filter(|(_, block)| *block == wanted).map(|(offset, _)| offset).collect()
+}
+
+/// Damages a block on the disk of node 0, while its page cache has the right one. Returns the offset on the disk.
+async fn damage_below_the_cache(bed: &Bed, value: u64) -> u64 {
+    bed.sh(&format!("cat {} >/dev/null; sync -f node0", bed.image(0).display())).await;
+    let [offset] = blocks_on_disk(bed, 0, value)[..] else { panic!("the disk has not exactly one such block") };
+    crate::bed::flip(&bed.root.join("pool0/disk"), offset, 0);
+    offset
+}
+
+pub async fn verify_and_the_scrub_read_the_disk() {
+    const VALUE: u64 = 0x1234_5678_9abc_def1;
+    let mut bed = Bed::new("tcp", "--election-timeout 1000");
+    let _mounts = on_thin_disks(&bed, &[0]).await;
+    bed = bed.with_volume("1M").await;
+    write(&bed.open().await, 3, VALUE).await.unwrap();
+    bed.becomes_well().await;
+
+    // After this, no replay writes the block again, and the first scrub is seconds away.
+    assert!(bed.nodes.remove(&0).unwrap().terminate().await);
+    bed.start(&[0]).await;
+    let pool = std::fs::File::open(bed.root.join("pool0/disk")).unwrap();
+    let is_mended = |offset| {
+        let mut block = vec![0; BLOCK as usize];
+        pool.read_exact_at(&mut block, offset).unwrap();
+        block == filled(VALUE, BLOCK)
+    };
+
+    let offset = damage_below_the_cache(&bed, VALUE).await;
+    eventually("the scrub finds it", async || bed.log(0).contains("damaged blocks of v").then_some(())).await;
+    bed.sh("sync -f node0").await;
+    assert!(is_mended(offset));
+
+    // The next scrub is a day away.
+    let offset = damage_below_the_cache(&bed, VALUE).await;
+    bed.becomes_well().await;
+    bed.run("verify v").await;
+    assert!(is_mended(offset));
 }
