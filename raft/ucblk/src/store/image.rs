@@ -4,6 +4,8 @@
 //!
 //! A checkpoint syncs both files, and an entry changes both, so the replay of the log makes them agree after a crash.
 
+mod extents;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -484,74 +486,9 @@ impl Image {
         full.try_for_each(|(run, _)| self.write(offset + run.start as u64, &data[run], Rest::Checked))
     }
 
-    /// The first allocated range from `offset` on. If there is none, it is empty and lies at the end of the image.
-    pub(super) fn next_extent(&self, offset: u64) -> io::Result<Range<u64>> {
-        let _access = self.access.read().unwrap();
-        let start = self.data.seek(SeekFrom::Data(offset))?;
-        Ok(start..self.data.seek(SeekFrom::Hole(start))?)
-    }
-
-    fn finds_holes(&self) -> bool {
-        let is_dense = || self.allocated() >= self.size();
-        let has_hole = || self.data.seek(SeekFrom::Hole(0)).is_ok_and(|hole| hole < self.size());
-        *self.finds_holes.get_or_init(|| is_dense() || has_hole())
-    }
-
-    /// Tells of each block of `data`, which was read at `offset`, whether it is a hole.
-    pub(super) fn holes(&self, offset: u64, data: &[u8]) -> io::Result<Vec<bool>> {
-        let finds_holes = self.finds_holes();
-        let mut next_data = 0;
-        let is_hole = |(at, block): (u64, &[u8])| {
-            if !is_zero(block) || !finds_holes {
-                return Ok(is_zero(block));
-            }
-            if next_data <= at {
-                next_data = self.data.seek(SeekFrom::Data(at))?;
-            }
-            Ok(next_data >= at + block.len() as u64)
-        };
-        (offset..).step_by(BLOCK).zip(data.chunks(BLOCK)).map(is_hole).collect()
-    }
-
-    /// Looks at each block, because finding the next hole is slow in a large file.
-    pub(super) fn is_allocated(&self, range: Range<u64>) -> io::Result<bool> {
-        for block in self.data.widen(&range).step_by(BLOCK) {
-            if self.data.seek(SeekFrom::Data(block))? >= self.size().min(block + BLOCK_BYTES) {
-                return Ok(false);
-            }
-        }
-        Ok(self.finds_holes())
-    }
-
-    /// The lengths of up to `most` holes and allocated ranges in turn. The first is a hole, which does not count if it is empty.
-    pub(super) fn map(&self, range: Range<u64>, most: usize) -> io::Result<Vec<u64>> {
-        let _access = self.access.read().unwrap();
-        let mut lengths = Vec::new();
-        let mut offset = range.start;
-        while offset < range.end && lengths.len() < most + usize::from(lengths.first() == Some(&0)) {
-            let is_hole = lengths.len().is_multiple_of(2);
-            let end = self.data.seek(if is_hole { SeekFrom::Data(offset) } else { SeekFrom::Hole(offset) })?;
-            lengths.push(end.min(range.end) - offset);
-            offset = end;
-        }
-        self.check_holes().map(|()| lengths)
-    }
-
-    /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
-    pub(super) fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
-        self.data.next_piece(range)
-    }
-
     /// The piece that begins at `offset`.
     pub(crate) fn piece(&self, offset: u64) -> Range<u64> {
         offset..self.data.size().min(offset + PIECE)
-    }
-
-    /// The offset of the first piece from the one at `offset` on that has data or checksums. It is the size if there is none.
-    pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
-        let first_sum = self.sums.next_used(offset)?;
-        let first = self.data.seek(SeekFrom::Data(offset))?.min(first_sum);
-        Ok(if first < self.data.size() { first - first % PIECE } else { self.data.size() })
     }
 
     /// Sums up what the disk has. The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.
@@ -574,7 +511,7 @@ impl Image {
             }
         }
         reply.hash = Some(hash(hashes.as_flattened()));
-        reply.next_data = self.data.seek(SeekFrom::Data(range.end))?;
+        reply.next_data = self.next_data(range.end..self.size())?;
         Ok(reply)
     }
 }

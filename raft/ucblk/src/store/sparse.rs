@@ -319,7 +319,7 @@ impl SparseFile {
     }
 
     /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
-    pub(super) fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
+    fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
         let start = self.seek(SeekFrom::Data(range.start))?;
         // SEEK_HOLE would walk all of a large file's extents for each piece. Reading a hole costs little.
         Ok((start < range.end).then(|| start..range.end.min(start + MAX_IO as u64)))

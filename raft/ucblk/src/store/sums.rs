@@ -53,6 +53,10 @@ impl Sum {
         matches!(self, Self::Hash(0) | Self::Crc(0))
     }
 
+    pub(super) fn admits_hole(self) -> bool {
+        self.is_of_zeroes() || self == Self::Missing
+    }
+
     pub(super) fn admits(self, block: &[u8]) -> bool {
         match self {
             Self::Hash(expected) => hash(block) == expected,

@@ -75,7 +75,12 @@ pub async fn qemu_and_libnbd_skip_the_holes() {
     assert_eq!(map, format!("0 65536\n{start} 1048576\n{} 1048576\n", start + (2 << 20)));
     bed.sh(&format!("qemu-img convert -f raw -O raw '{URI}' copy; qemu-img compare -f raw -F raw expected copy")).await;
 
-    // The part that a shortened image has lost is no hole.
+    // An extent that the file system has lost is no hole.
+    let image = bed.image(bed.leader().await);
+    bed.sh(&format!("fallocate --punch-hole -o 900G -l 1M {}", image.display())).await;
+    bed.sh(&format!("qemu-img convert -f raw -O raw '{URI}' copy; qemu-img compare -f raw -F raw expected copy")).await;
+
+    // Nor is the part that a shortened image has lost.
     bed.sh(&format!("truncate -s 1M {}", bed.image(bed.leader().await).display())).await;
     bed.sh(&format!("qemu-img compare -f raw -F raw expected '{URI}'")).await;
 }

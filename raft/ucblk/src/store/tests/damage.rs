@@ -258,3 +258,43 @@ async fn a_stop_during_the_replay_after_a_crash_leaves_the_rest_of_that_to_the_n
     apply(&mut volume, &[write(id(1, 1), 0, vec![2; 512])]).await;
     assert_eq!(content(&volume).await[511..513], [2, 0]);
 }
+
+#[test]
+fn a_lost_extent_is_no_hole() {
+    const SIZE: u64 = 6 * PIECE + 512;
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let image = Image::create(&Folder::new(folder.path()), 0, SIZE).unwrap();
+        for _ in 0..6 {
+            let len = 1 << rng.u8(..21);
+            image.write(rng.u64(..SIZE * 5 / 4).min(SIZE - len), &vec![1; len as usize], Rest::Checked).unwrap();
+        }
+        image.sync().unwrap();
+
+        let start = rng.u64(..PIECE);
+        let layout = || (image.map(start..SIZE, 99).unwrap(), image.next_piece(start..SIZE).unwrap());
+        let before = (layout(), image.checksum(0..PIECE).unwrap().next_data);
+        let from = rng.u64(..SIZE / 8192) * 4096;
+        for lost in [from..from + 2 * PIECE, 0..SIZE + 4096] {
+            punch(&folder.path().join("data.0"), lost);
+            assert_eq!((layout(), image.checksum(0..PIECE).unwrap().next_data), before, "seed {seed}");
+        }
+        assert!(image.checksum(0..SIZE).unwrap().is_damaged, "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn neither_a_whole_image_nor_a_snapshot_gets_zeroes_for_a_lost_extent() {
+    let (_root, folder, mut volume) = in_directory();
+    apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 8192])]).await;
+    let sent = volume.get_snapshot_builder().await.build_snapshot().await.unwrap().snapshot;
+    let generation = volume.live().image.generation();
+    let frozen = volume.freeze(generation, identity().size).await.unwrap();
+    punch(&folder.join("data.0"), 0..8192);
+    assert!(sent.into_pieces().try_collect::<Vec<_>>().await.is_err());
+
+    let trim = Write { epoch: 1, number: 2, done: 2, offset: 0, zeroes: identity().size };
+    apply(&mut volume, &[entry(id(1, 2), Kind::Write(trim), Vec::new())]).await;
+    assert!(volume.read_frozen(frozen).await.is_err());
+}
