@@ -93,7 +93,8 @@ enum Command {
         /// The new node's address. A volume that already has a replica there needs another target.
         #[arg(value_parser = parse_address)]
         new: String,
-        /// Copies this node's replicas without comparing them with the others first.
+        /// Copies this node's replicas without comparing them with the others first. A block of theirs that is in doubt counts as
+        /// right if it matches another node's checksum.
         #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
         from: Option<String>,
     },

@@ -57,6 +57,8 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>
                 move_replica(cluster, found, voter, (new, &target), from).await
             }
             Some(learner) => cancel(cluster, found, learner).await,
+            // A repeated command vouches again, because a restart ends that.
+            None if members.members.iter().any(is_new) => vouch(cluster, found, from).await,
             None => Ok(()),
         };
         // A replica is deleted only when the leader has confirmed that it is no member.
@@ -124,6 +126,14 @@ async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Resul
     Ok(())
 }
 
+/// Lets the node of `--from` take those of its blocks for intact that a transfer has put in doubt, if they match their hash elsewhere.
+async fn vouch(cluster: &Cluster, found: &Found<'_>, from: Option<&str>) -> Result<()> {
+    let Some(source) = from else { return Ok(()) };
+    // Whether the node can be a source at all shows when it is asked to lead. An earlier release does not know this call.
+    let _ = cluster.node(source)?.vouch(VolumeId { volume: found.volume.id }).await;
+    Ok(())
+}
+
 /// A new replica gets the leader's image, with any damage. It would then outvote the good replica in `verify`.
 async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from: Option<&str>) -> Result<()> {
     let source = match from {
@@ -135,8 +145,10 @@ async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from:
             }
             let survivors: Vec<_> = comparison.compared.iter().filter(|replica| **replica != old.replica).collect();
             let only_old_differs = comparison.differing.iter().all(|(a, b)| [a, b].contains(&&old.replica));
+            // Two replicas may have the same damage, while the one that would be deleted has the last good copy.
+            let is_intact = survivors.iter().any(|replica| !comparison.damaged.contains(replica));
             ensure!(
-                only_old_differs && survivors.len() > 1,
+                only_old_differs && survivors.len() > 1 && is_intact,
                 "its replicas differ, so nothing was copied; find out which node has the right data, and name it with --from"
             );
             found.replica(*survivors[0]).context("a replica has gone")?.0
@@ -165,6 +177,7 @@ async fn move_replica(
         "fewer than two of its replicas run; if the others are lost for good, `ucblk salvage` gets the data out of the last"
     );
     ensure!(!holds_another(target, &members, old), "{address} has another of its replicas");
+    vouch(cluster, found, from).await?;
     if !has_moved {
         choose_source(cluster, found, old, from).await?;
     }

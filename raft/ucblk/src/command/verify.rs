@@ -25,8 +25,8 @@ pub(super) struct Comparison {
     /// The replicas that were compared to the end.
     pub(super) compared: Vec<u64>,
     skipped: usize,
-    /// The ranges with blocks that do not match their own checksums.
-    damaged: usize,
+    /// The replicas with damaged blocks that were not repaired.
+    pub(super) damaged: BTreeSet<u64>,
     /// A node of an earlier release has given only CRCs.
     is_weak: bool,
     /// The pairs of replicas that differ somewhere, in both orders.
@@ -51,7 +51,7 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     } else {
         "no two agree that were written independently, so look at the data in these ranges before you remove a replica"
     };
-    ensure!(damaged == 0, "{name} has damaged blocks; if no replica has a good copy, write them again");
+    ensure!(damaged.is_empty(), "{name} has damaged blocks; if no replica has a good copy, write them again");
     ensure!(differing.is_empty(), "the replicas of {name} differ; {advice}");
     ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
     say(format!("all {} replicas of {name} have the same {}", compared.len(), size(found.volume.size)));
@@ -78,7 +78,7 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
     let mut differing = BTreeSet::new();
     let mut offset = 0;
     let mut repeats = 0;
-    let mut damaged = 0;
+    let mut damaged = BTreeSet::new();
     let mut is_weak = false;
     let mut named = BTreeSet::new(); // The nodes whose damage in the current range has been reported.
     while offset < found.volume.size {
@@ -114,7 +114,7 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
                 tokio::time::sleep(REPAIR_TIME).await;
                 continue;
             }
-            damaged += 1;
+            damaged.extend(sums.iter().filter(|(_, sum)| sum.is_damaged).map(|((_, replica), _)| *replica));
         }
         repeats = 0;
         named.clear();

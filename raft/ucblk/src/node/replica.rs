@@ -66,6 +66,8 @@ pub(super) struct Replica {
     slow: Pace,
     /// A client has asked this replica to lead in this term, so it keeps the leadership.
     asked_term: AtomicU64,
+    /// The generation of the image that the operator has vouched for.
+    vouched: Mutex<Option<u64>>,
     /// Why the replica stops, if neither raft nor its folder knows.
     failure: OnceLock<String>,
     /// When the owner has last reported that it waits, and for how many seconds.
@@ -117,6 +119,7 @@ impl Replica {
             is_slowed: false.into(),
             slow,
             asked_term: 0.into(),
+            vouched: Mutex::default(),
             failure: OnceLock::new(),
             owner_wait: Mutex::default(),
         })

@@ -118,6 +118,11 @@ impl node_server::Node for Service {
         self.replicas.get(request.volume)?.lead().await.map(|()| Empty {})
     }
 
+    async fn vouch(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
+        self.replicas.get(request.volume)?.vouch();
+        Ok(Empty {})
+    }
+
     async fn report_wait(&self, _cx: &mut CallContext, wait: Wait) -> Result<Empty, Status> {
         self.replicas.get(wait.volume)?.note_owner_wait(wait.seconds);
         Ok(Empty {})

@@ -6,7 +6,7 @@
 
 mod extents;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, RwLock};
@@ -331,6 +331,18 @@ impl Image {
 
         bad.iter().for_each(|offset| self.note_damage(*offset));
         Ok((examined.narrow(&range), bad))
+    }
+
+    /// The hashes of the blocks at these offsets, as far as they have one.
+    pub(super) fn hashes_of(&self, blocks: &[u64]) -> io::Result<HashMap<u64, u64>> {
+        let _access = self.access.read().unwrap();
+        let mut hashes = HashMap::new();
+        for block in blocks {
+            if let [Sum::Hash(hash)] = self.sums.read(&(*block..block + 1), Source::Cache)?[..] {
+                hashes.insert(*block, hash);
+            }
+        }
+        Ok(hashes)
     }
 
     /// Does not block.

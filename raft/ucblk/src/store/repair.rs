@@ -4,6 +4,7 @@
 //! here. Without a hash, it is taken only if this replica has caught up with the copy, and no entry has changed the block meanwhile.
 //! So a repair never moves a block forward or back, and entries need not wait for it.
 
+use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
@@ -17,6 +18,8 @@ pub(crate) struct Copy {
     pub(crate) data: Bytes,
     /// The offsets of the blocks that are damaged there.
     pub(crate) bad: Vec<u64>,
+    /// By offset, the hashes that those should have. It is empty unless the operator has vouched for the image here.
+    pub(crate) hashes: HashMap<u64, u64>,
     /// Its replica has checksums for it, and this one has applied all entries whose effects it can have.
     pub(crate) is_reliable: bool,
 }
@@ -51,6 +54,14 @@ pub(super) fn begin(image: &Image, offset: u64) -> io::Result<Vec<Sum>> {
     })
 }
 
+/// Returns true if a block has the data that the other replicas lack. Zeroes prove nothing, because a lost hash admits them.
+fn is_expected(block: &Block, copies: &[Copy]) -> bool {
+    let Some(data) = block.data.filter(|data| !is_zero(data)) else { return false };
+    let reliable = copies.iter().filter(|copy| copy.is_reliable);
+    let hashes: Vec<_> = reliable.filter_map(|copy| copy.hashes.get(&block.offset)).collect();
+    !hashes.is_empty() && hashes.iter().all(|hash| Sum::Hash(**hash).admits(data))
+}
+
 /// What to do with a block that is damaged or has no checksum, if the copies tell.
 fn remedy<'a>(block: &Block, copies: &'a [Copy]) -> Option<Remedy<'a>> {
     let good = || copies.iter().filter_map(|copy| copy.good(block));
@@ -65,7 +76,8 @@ fn remedy<'a>(block: &Block, copies: &'a [Copy]) -> Option<Remedy<'a>> {
             }
 
             // A transfer marks the receiver's block as damaged if the sender's is, and the receiver may have missed a write to it. If the
-            // disk here has lost the hash of that write, the old block matches, and the data here is the only right copy.
+            // disk here has lost the hash of that write, the old block matches, and the data here is the only right copy. Only the
+            // third replica or the operator can tell.
             if block.data.is_some() {
                 return None;
             }
@@ -76,7 +88,9 @@ fn remedy<'a>(block: &Block, copies: &'a [Copy]) -> Option<Remedy<'a>> {
         }
         Sum::Void(_) => {
             let mut reliable = copies.iter().filter(|copy| copy.is_reliable).filter_map(|copy| copy.good(block));
-            let first = reliable.next()?;
+            let Some(first) = reliable.next() else {
+                return is_expected(block, copies).then_some(Remedy::Confirm);
+            };
             reliable.all(|other| other == first).then_some(Remedy::Replace(first))
         }
         Sum::Missing if is_confirmed && block.data.is_some_and(is_zero) => Some(Remedy::Leave),

@@ -355,7 +355,7 @@ async fn damage_fails_a_frozen_image_and_no_entry() {
 }
 
 fn copy(data: &[u8], is_reliable: bool) -> Copy {
-    Copy { data: Bytes::copy_from_slice(data), bad: Vec::new(), is_reliable }
+    Copy { data: Bytes::copy_from_slice(data), bad: Vec::new(), hashes: Default::default(), is_reliable }
 }
 
 fn mend(image: &Image, offset: u64, copies: &[Copy]) -> Outcome {

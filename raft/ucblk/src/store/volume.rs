@@ -30,7 +30,7 @@ use super::sums::{Coverage, Sum};
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
-use crate::proto::{ChecksumReply, Identity, Ownership, Patch, State};
+use crate::proto::{ChecksumReply, Identity, Ownership, Patch, PieceReply, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 use checkpoint::{Checkpoint, Occasion};
 
@@ -252,9 +252,13 @@ impl Volume {
         self.access(move || image.read(range)).await
     }
 
-    /// The piece at `offset` as it is, and the offsets of its damaged blocks.
-    pub(crate) async fn inspect(&self, image: Arc<Image>, offset: u64) -> io::Result<(Vec<u8>, Vec<u64>)> {
-        self.access(move || image.inspect(image.piece(offset))).await
+    /// What is damaged in the piece at `offset`, and its data as it is.
+    pub(crate) async fn inspect(&self, image: Arc<Image>, offset: u64) -> io::Result<(PieceReply, Vec<u8>)> {
+        self.access(move || {
+            let (data, bad) = image.inspect(image.piece(offset))?;
+            Ok((PieceReply { hashes: image.hashes_of(&bad)?, bad }, data))
+        })
+        .await
     }
 
     /// Reads the piece at `offset` from the disk, and notes its damage for a repair.

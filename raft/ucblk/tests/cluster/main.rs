@@ -97,6 +97,7 @@ fn main() -> ExitCode {
         rot::a_damaged_block_that_is_written_in_part_is_repaired,
         rot::an_orderly_restart_gives_no_damaged_block_a_hash,
         rot::the_only_good_copy_is_on_a_node_that_needs_a_transfer,
+        rot::replace_takes_a_block_in_doubt_from_the_node_that_the_operator_names,
         rot::a_lost_checksum_brings_no_old_block_back,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,

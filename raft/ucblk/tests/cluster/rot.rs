@@ -252,6 +252,26 @@ pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
     .await;
 }
 
+pub async fn replace_takes_a_block_in_doubt_from_the_node_that_the_operator_names() {
+    let (mut bed, disk, behind) = without_the_first_leader().await;
+    // A write next to the block keeps the transfer from skipping it.
+    write(&disk, 1, 8).await.unwrap();
+    bed.outrun_logs(&disk, MIB).await;
+
+    let leader = bed.leader().await;
+    let lost = 3 - leader - behind;
+    bed.kill(lost);
+    std::fs::remove_dir_all(bed.dir(lost)).unwrap();
+    bed.flip(leader, 100, 0);
+    bed.start(&[behind, lost]).await;
+    eventually("the image has arrived", async || bed.replica(behind).await.is_copy.then_some(())).await;
+    assert!(bed.replica(behind).await.damaged_pieces > 0);
+
+    bed.run(&format!("replace {0} {0} --from {1}", bed.address(lost), bed.address(behind))).await;
+    assert_eq!(read(&disk, 0).await.unwrap(), 7);
+    images_become_equal(&bed).await;
+}
+
 pub async fn a_lost_checksum_brings_no_old_block_back() {
     let (mut bed, disk, behind) = without_the_first_leader().await;
     write(&disk, 0, 8).await.unwrap();

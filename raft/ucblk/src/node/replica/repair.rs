@@ -42,8 +42,13 @@ impl Replica {
         if !request.offset.is_multiple_of(PIECE) || request.offset >= image.size() {
             return Err(Status::invalid_argument("the volume has no piece at this offset"));
         }
-        let piece = self.volume.inspect(image, request.offset).await;
-        piece.map(|(data, bad)| (PieceReply { bad }, data)).map_err(|error| Status::new(Code::EIO, error.to_string()))
+        self.volume.inspect(image, request.offset).await.map_err(|error| Status::new(Code::EIO, error.to_string()))
+    }
+
+    /// See `Node.Vouch`.
+    pub(in crate::node) fn vouch(&self) {
+        let generation = self.volume.live().image.generation();
+        *self.vouched.lock().unwrap() = Some(generation);
     }
 
     /// Returns false until the log has been replayed. Before that, a crash may have left blocks without their checksums.
@@ -73,7 +78,9 @@ impl Replica {
         let is_reliable = is_blind && node.describe(Empty {}).await?.replicas.iter().any(has_sums);
 
         let reply = node.get_piece(request).await?;
-        Ok(Copy { data: reply.attachment().clone(), bad: reply.into_message().bad, is_reliable })
+        let data = reply.attachment().clone();
+        let PieceReply { bad, hashes } = reply.into_message();
+        Ok(Copy { data, bad, hashes, is_reliable })
     }
 
     /// Mends the piece at `offset` with the copies of the other voters, or gives it its first checksums.
@@ -94,6 +101,9 @@ impl Replica {
         let is_behind = is_blind && !self.catches_up().await;
         if is_behind {
             copies.iter_mut().for_each(|copy| copy.is_reliable = false);
+        }
+        if *self.vouched.lock().unwrap() != Some(image.generation()) {
+            copies.iter_mut().for_each(|copy| copy.hashes.clear());
         }
 
         let outcome = self.volume.mend(image.clone(), offset, before, copies).await?;

@@ -87,6 +87,30 @@ fn a_copy_that_may_be_old_replaces_only_an_unreadable_block() {
     assert_eq!(image.read(0..4096).unwrap(), [2; 4096]);
 }
 
+#[test]
+fn a_block_in_doubt_is_confirmed_only_by_the_hash_of_all_damaged_copies() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(&Folder::new(folder.path()), 0, 4096).unwrap();
+    let expecting = |byte, is_reliable| Copy {
+        bad: vec![0],
+        hashes: [(0, sums::hash(&[byte; 4096]))].into(),
+        ..copy(&[9; 4096], is_reliable)
+    };
+    image.mark_damaged(&[0]).unwrap();
+    assert_eq!(mend(&image, 0, &[expecting(0, true)]).left, [0]);
+
+    poke(&folder.path().join("data.0"), 0, &[1; 4096]);
+    assert_eq!(mend(&image, 0, &[expecting(1, false)]).left, [0]);
+    assert_eq!(mend(&image, 0, &[expecting(1, true), expecting(2, true)]).left, [0]);
+    assert_eq!(mend(&image, 0, &[expecting(1, true)]).mended, 1);
+    assert_eq!(image.read(0..4096).unwrap(), [1; 4096]);
+
+    // An intact copy comes first.
+    image.mark_damaged(&[0]).unwrap();
+    mend(&image, 0, &[expecting(1, true), copy(&[2; 4096], true)]);
+    assert_eq!(image.read(0..4096).unwrap(), [2; 4096]);
+}
+
 /// Gives a replica the files that 768573b6 would have for this content.
 fn store_with_crcs(folder: &Path, content: &[u8]) {
     let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
