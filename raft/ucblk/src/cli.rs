@@ -23,8 +23,8 @@ use ucrpc::{Address, DispatcherConfig, LocalDispatcher};
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// The addresses of nodes, separated by commas. `cluster` listens on these three, and `create` puts the volume on them. `serve` and
-    /// `salvage` ignore them. The other commands find all members of a volume from any one.
+    /// The addresses of nodes, separated by commas. `cluster` listens on these three, and `create` puts the volume on them. `serve`
+    /// ignores them, and `salvage` only compares their logs. The other commands find all members of a volume from any one.
     #[arg(long, global = true, env = "UCBLK_NODES", value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
     #[arg(default_value = "auto://127.0.0.1:7401,auto://127.0.0.1:7402,auto://127.0.0.1:7403")]
     nodes: Vec<String>,
@@ -159,7 +159,7 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,
         Command::Status { watch: false } => status::status(&cluster).await,
         Command::Status { watch: true } => status::watch(&cluster).await,
-        Command::Salvage { dir, volume, file } => salvage::salvage(&dir, &volume, &file),
+        Command::Salvage { dir, volume, file } => salvage::salvage(&cluster, &dir, &volume, &file).await,
         Command::Verify { volume } => verify::verify(&cluster, &volume).await,
         Command::Replace { old, new, from } => {
             replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new, from.as_deref()).await

@@ -3,6 +3,7 @@
 pub mod create;
 pub mod export;
 pub mod local;
+mod recency;
 pub mod replace;
 pub mod salvage;
 pub mod snapshot;

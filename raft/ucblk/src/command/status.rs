@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
+use super::recency;
 use super::text::{say, size, table};
 use crate::cluster::{Cluster, Found, Survey};
 use crate::proto::{NodeInfo, ReplicaInfo, Role, Voters};
@@ -81,6 +82,11 @@ fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Op
     let mut remarks = troubles;
     remarks.extend(failing_disks(survey));
     remarks.extend(survey.volumes().iter().filter_map(wait));
+    for (found, health) in survey.volumes().iter().zip(&volumes) {
+        if *health == Health::NoQuorum {
+            remarks.extend(best_log(found));
+        }
+    }
     remarks.extend(cluster.addresses.iter().filter(|address| is_unused(survey, address)).map(|address| {
         format!("{address} is a member of no volume that the other nodes know, so it may be taken out of --nodes")
     }));
@@ -153,6 +159,17 @@ fn wait(found: &Found<'_>) -> Option<String> {
     let seconds =
         found.replicas.iter().map(|(.., info)| info.owner_wait_seconds).max().filter(|seconds| *seconds > 0)?;
     Some(format!("the export of {} has been waiting for {seconds} s", found.volume.name))
+}
+
+fn best_log(found: &Found<'_>) -> Option<String> {
+    let (last, addresses) = recency::most_recent(found)?;
+    let told = found.replicas.iter().filter(|(.., info)| info.last_entry.is_some()).count();
+    Some(format!(
+        "the most recent log of {} is on {} ({}; logs compared: {told}); if no quorum can return, salvage the volume there",
+        found.volume.name,
+        addresses.join(" and "),
+        recency::show(last)
+    ))
 }
 
 fn failure(info: &ReplicaInfo) -> String {

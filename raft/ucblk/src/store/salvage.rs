@@ -19,14 +19,18 @@ use super::tear;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::proto::{Identity, State};
-use crate::types::{MAX_IO, damaged};
+use crate::types::{LogId, MAX_IO, damaged};
 
 /// The folder in the draft that has the copy of the log.
 const COPY: &str = "replica";
 
 pub(crate) struct Salvaged {
+    /// The volume's.
+    pub(crate) id: u64,
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
+    /// The last entry that the image has.
+    pub(crate) last: Option<LogId>,
     /// Why the image may be wrong: the log has lost its end, a transfer or `create` is unfinished, or a block is damaged.
     pub(crate) loss: Option<io::Error>,
 }
@@ -71,7 +75,7 @@ pub(crate) fn salvage(directory: &Path, name: &str, to: &Path) -> io::Result<Sal
 }
 
 fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
-    let Identity { name, size, .. } = state.volume.unwrap_or_default();
+    let Identity { id, name, size, .. } = state.volume.unwrap_or_default();
     let mut machine = Machine::from(state.machine.unwrap_or_default());
     let first = machine.meta.last_log_id.next_index();
     let (wal, tear) = copy_intact_log(folder, draft, first).map_err(|error| {
@@ -97,7 +101,7 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
                 .then(|| damaged("an unfinished transfer has overwritten parts of it"));
             let unfinished = machine.ownership.check_finished(&name).err();
             let loss = mixed.or(unfinished).or(tear).or_else(|| sums.and(check_blocks(&image)).err());
-            return Ok(Salvaged { entries: next - first, loss });
+            return Ok(Salvaged { id, entries: next - first, last: machine.meta.last_log_id, loss });
         }
         for entry in entries {
             match machine.apply(entry).1 {
@@ -137,17 +141,12 @@ fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, 
         Err(error) => error,
     };
 
-    // raft-log drops a record that is cut off, but gives the place of a damaged one only as text. So this bisects.
-    let mut intact = 0;
-    let mut refused = files.last().and_then(|file| file.metadata().ok()).map_or(0, |file| file.len() + 1);
-    while refused - intact > 1 {
-        let middle = intact.midpoint(refused);
-        if copy_log(&files, middle, 0, draft, first).is_ok() {
-            intact = middle;
-        } else {
-            refused = middle;
-        }
+    // An unreadable sector ends the file as well.
+    let mut newest = Vec::new();
+    if let Some(path) = files.last() {
+        let _ = File::open(path).and_then(|mut file| file.read_to_end(&mut newest));
     }
+    let intact = tear::first_damage(&newest).unwrap_or(newest.len() as u64);
 
     match copy_log(&files, intact, 0, draft, first) {
         Ok(wal) => Ok((wal, Some(damaged(format!("the end of the log is damaged, and was left out: {error}"))))),

@@ -22,7 +22,7 @@ pub const PATIENT: &str = "--election-timeout 3000";
 pub async fn volumes_are_created_listed_and_deleted() {
     let mut bed = Bed::new("auto", "");
     for command in ["serve", "salvage"] {
-        assert!(bed.run(&format!("{command} --help")).await.contains("`serve` and `salvage` ignore them"));
+        assert!(bed.run(&format!("{command} --help")).await.contains("`serve` ignores them, and `salvage` only"));
     }
     bed.refuses("list", "no node answers").await;
     bed.start_all().await;

@@ -88,6 +88,7 @@ fn main() -> ExitCode {
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         tears::any_number_of_torn_replicas_recover,
         tears::a_torn_replica_elects_nobody_who_lacks_its_entries,
+        tears::status_and_salvage_name_a_torn_log_that_is_the_most_recent,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
         resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,

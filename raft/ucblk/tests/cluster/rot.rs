@@ -246,8 +246,9 @@ pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
     assert_eq!(timeout(Duration::from_secs(90), read(&disk, 0)).await.expect("the read hangs").unwrap(), 7);
 
     eventually("`salvage` knows that the transfer is over", async || {
-        let line = format!("rm -rf copy saved; cp -a node{behind} copy; {UCBLK} salvage copy v saved");
-        crate::bed::output(crate::bed::shell(&bed.root, &line)).await.0.then_some(())
+        let line = format!("rm -rf copy saved; cp -a node{behind} copy");
+        crate::bed::output(crate::bed::shell(&bed.root, &line)).await;
+        crate::bed::output(bed.command("salvage copy v saved")).await.0.then_some(())
     })
     .await;
 }

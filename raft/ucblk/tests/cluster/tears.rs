@@ -86,6 +86,29 @@ pub async fn a_torn_replica_elects_nobody_who_lacks_its_entries() {
     assert_eq!(read(&disk, 0).await.unwrap(), 2);
 }
 
+pub async fn status_and_salvage_name_a_torn_log_that_is_the_most_recent() {
+    let (mut bed, disk) = with_one_write(Bed::new("tcp", "--election-timeout 300")).await;
+    let [torn, stale, _lost] = bed.members;
+    bed.kill(stale);
+    write(&disk, 0, 2).await.unwrap();
+    write(&disk, 1, 3).await.unwrap();
+    bed.nodes.clear();
+    tear(&bed, torn);
+
+    bed.start(&[torn, stale]).await;
+    let recent = format!("log of v is on {} (", bed.address(torn));
+    let report = bed.refuses("status", &recent).await;
+    let end = report.split([';', '(']).find(|part| part.starts_with("term ")).unwrap();
+
+    bed.kill(stale);
+    let report = bed.run(&format!("salvage node{stale} v stale")).await;
+    assert!(report.contains(&format!("a more recent log is on {} ({end})", bed.address(torn))), "{report}");
+
+    bed.kill(torn);
+    bed.refuses(&format!("salvage node{torn} v torn"), &format!("its log ends at {end}\n")).await;
+    assert_eq!(["stale", "torn"].map(|name| std::fs::read(bed.root.join(name)).unwrap()[0]), [1, 2]);
+}
+
 /// Needs the release, whose nodes do not tell where their logs end.
 pub async fn a_torn_replica_recovers_among_older_nodes(release: &str) {
     let mut bed = crate::released::bed(release, "tcp", &[1, 2]);
