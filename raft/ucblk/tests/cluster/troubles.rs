@@ -2,7 +2,8 @@
 //! node may be returning from a long absence meanwhile.
 //!
 //! Every answered write must stay readable, and whatever exits with 0 must hold a state that the volume had. When the troubles end, three
-//! equal replicas must return, by themselves or by the manual's remedy. The cases need root and loop devices.
+//! equal replicas must return, by themselves or by the manual's remedy. The last check follows a remount, because the page cache
+//! hides what a disk has lost. The cases need root and loop devices.
 
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -15,7 +16,8 @@ use ucblk::nbd::Disk;
 use ucblk::proto::Role;
 
 use crate::bed::{BLOCK, Bed, eventually, filled, output, read, sleep, write};
-use crate::sick::{Frozen, on_own_disks};
+use crate::pools;
+use crate::sick::Frozen;
 
 const MIB: u64 = 1 << 20;
 
@@ -25,6 +27,9 @@ const BLOCKS: u64 = 1024;
 /// The client leaves the first blocks alone, so that damage stays there until it is repaired.
 const COLD: u64 = 64;
 
+/// The node that `replace` moves a replica to.
+const SPARE: usize = 3;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Trouble {
     Killed,
@@ -33,6 +38,8 @@ enum Trouble {
     CutOff,
     HungDisk,
     FullDisk,
+    /// The disk loses the writes to blocks that were free.
+    FullPool,
     FlippedBits,
     LostHashes,
     TornLog,
@@ -56,9 +63,10 @@ use Trouble::*;
 impl Trouble {
     /// Each kind is equally likely, because faults mostly need two kinds to meet.
     fn draw(rng: &mut Rng) -> Self {
-        let kinds: [&[Self]; 4] = [
+        let kinds: [&[Self]; 5] = [
             &[Killed, Terminated, Paused, CutOff, HungDisk],
             &[FullDisk],
+            &[FullPool],
             &[FlippedBits, LostHashes],
             &[TornLog, ShortImage, LostLogFile, LostNode],
         ];
@@ -83,6 +91,7 @@ impl Trouble {
                 let filler = format!("node{node}/filler");
                 bed.sh(&format!("fallocate -l 1G {filler} || cat /dev/zero >>{filler} || :")).await;
             }
+            FullPool => pools::fill(bed, node).await,
             FlippedBits => (0..8).for_each(|_| bed.flip(node, rng.u64(..COLD * BLOCK), rng.u8(..8))),
             LostHashes => open(bed.sums(node)).write_all_at(&[0; 8 * COLD as usize], 0).unwrap(),
             TornLog | ShortImage | LostLogFile | LostNode => {
@@ -105,6 +114,7 @@ impl Trouble {
             Paused => bed.nodes[&node].signal(Signal::CONT),
             CutOff => bed.cut_off(None),
             FullDisk => std::fs::remove_file(bed.dir(node).join("filler")).unwrap(),
+            FullPool => pools::extend(bed, node).await,
             _ => {}
         }
     }
@@ -197,7 +207,8 @@ impl Plan {
     fn draw(rng: &mut Rng, leader: usize) -> Self {
         let all = loop {
             let pair = [Trouble::draw(rng), Trouble::draw(rng)];
-            if pair[0] != pair[1] && !pair.iter().all(|trouble| trouble.loses_writes()) {
+            // Nodes may share a pool.
+            if (pair[0] != pair[1] || pair[0] == FullPool) && !pair.iter().all(|trouble| trouble.loses_writes()) {
                 break pair;
             }
         };
@@ -244,8 +255,8 @@ impl Plan {
             Order::Verify => "verify v".to_owned(),
             Order::Resize => "resize v 6M".to_owned(),
             Order::Replace => {
-                bed.start(&[3]).await;
-                format!("replace {} {}", bed.address(self.subject), bed.address(3))
+                bed.start(&[SPARE]).await;
+                format!("replace {} {}", bed.address(self.subject), bed.address(SPARE))
             }
             Order::Salvage => {
                 let was_running = bed.nodes.remove(&self.subject).is_some();
@@ -293,8 +304,15 @@ impl Plan {
             frozen.push(trouble.begin(bed, *node, rng).await);
         }
 
+        let shares_pool = self.order == Order::Replace && self.troubles.iter().any(|(trouble, _)| *trouble == FullPool);
+        if shares_pool {
+            sleep(rng.u64(..3000)).await;
+            pools::fill(bed, SPARE).await;
+        }
+
         sleep(rng.u64(300..3000)).await;
         drop(frozen);
+        pools::extend(bed, SPARE).await;
         for (trouble, node) in self.troubles {
             trouble.end(bed, node).await;
         }
@@ -315,7 +333,7 @@ impl Plan {
         }
         if self.order == Order::Replace {
             succeeds(bed, &line).await;
-            bed.members[self.subject] = 3;
+            bed.members[self.subject] = SPARE;
         }
         for (trouble, node) in self.troubles {
             // Unlike a power cut, the test can tear the synced record of a purge whose files are gone.
@@ -332,8 +350,7 @@ pub async fn run(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let mut bed = Bed::new("tcp", "--election-timeout 500 --checkpoint 1M --transfer-rate 1M");
     bed.can_cut = true;
-    let _mounts =
-        on_own_disks(&bed, "truncate -s 128M $d.fs; mkfs.ext4 -q -b 4096 $d.fs; mount -o loop $d.fs $d").await;
+    let _mounts = pools::on_thin_disks(&bed, &[0, 1, 2, SPARE]).await;
     // A new variable would be dropped before the mounts, and could not remove its folder.
     bed = bed.with_volume("5M").await;
     let disk = bed.open().await;
@@ -351,13 +368,20 @@ pub async fn run(seed: u64) {
     let stop = AtomicBool::new(false);
     let cluster = bed.cluster();
     let writer = client(&disk, &answered, &stop, rng.fork());
-    let operator = async {
-        eventually("the client writes", async || (answered.load(SeqCst) > 10).then_some(())).await;
-        plan.carry_out(&mut bed, &disk, &answered, &mut rng).await;
-        stop.store(true, SeqCst);
-    };
     let read_back = async {
+        let operator = async {
+            eventually("the client writes", async || (answered.load(SeqCst) > 10).then_some(())).await;
+            plan.carry_out(&mut bed, &disk, &answered, &mut rng).await;
+            stop.store(true, SeqCst);
+        };
         tokio::join!(writer, operator);
+        if rng.bool() {
+            for node in bed.members {
+                assert!(bed.nodes.remove(&node).unwrap().terminate().await);
+            }
+        }
+        pools::remount(&mut bed).await;
+
         let mut image = Vec::new();
         for offset in pieces {
             image.extend_from_slice(&disk.read(offset, MIB as u32).await.unwrap());
@@ -370,5 +394,6 @@ pub async fn run(seed: u64) {
     };
 
     assert_eq!(moment_of(&image), answered.load(SeqCst));
+    succeeds(&bed, "status").await;
     bed.assert_equal_images().await;
 }
