@@ -13,6 +13,7 @@ pub(crate) mod log;
 mod mark;
 mod patch;
 mod record;
+mod reload;
 pub(crate) mod repair;
 pub(crate) mod room;
 pub(crate) mod salvage;

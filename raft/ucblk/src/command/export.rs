@@ -25,6 +25,7 @@ pub struct ExportOptions {
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// The socket's permissions in octal, such as 660 for a QEMU in its group. Whoever may write to it can read and write the volume.
+    /// A directory with the set-group-ID bit chooses the group.
     #[arg(long, value_name = "MODE", default_value = "600", value_parser = parse_mode, conflicts_with = "tcp")]
     socket_mode: Mode,
     /// A TCP address on loopback instead, such as localhost:10809. Every user of this host can connect to it.

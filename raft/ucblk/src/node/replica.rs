@@ -136,7 +136,7 @@ impl Replica {
     }
 
     async fn save_at_stop(&self) -> io::Result<()> {
-        self.log.sync().await?;
+        self.log.stop().await?;
         self.volume.save_at_stop(self.log.last()).await
     }
 

@@ -203,9 +203,11 @@ impl Log {
         let _ = tokio::task::spawn_blocking(move || drop(shared.wal.lock().unwrap().take())).await;
     }
 
-    /// Waits until all earlier edits are on the disk.
-    pub(crate) async fn sync(&self) -> io::Result<()> {
-        self.finish(Edit::Sync).await
+    /// As [`Self::close`], but it first makes sure that the disk has all edits.
+    pub(crate) async fn stop(&self) -> io::Result<()> {
+        self.finish(Edit::Sync).await?;
+        let shared = self.shared.clone();
+        blocking(move || shared.wal.lock().unwrap().take().ok_or_else(closed)?.finish()).await
     }
 
     /// Returns true from the cut of a torn end until [`Self::forget_tear`], also across restarts.
@@ -215,7 +217,7 @@ impl Log {
 
     /// Call it when all that the log may have lost has been appended again.
     pub(crate) async fn forget_tear(&self) -> io::Result<()> {
-        self.sync().await?;
+        self.finish(Edit::Sync).await?;
         self.shared.with_wal(|wal| tear::forget(wal.folder())).await
     }
 

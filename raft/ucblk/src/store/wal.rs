@@ -3,9 +3,8 @@
 //! raft-log writes and syncs by itself, and its thread ends at the first failure. That failure is then given to the [`Folder`].
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +21,7 @@ use super::file::{at, list};
 use super::folder::Folder;
 use super::mark::Mark;
 use super::record::Stored;
+use super::reload::reload_log;
 use crate::types::{Entry, LogId, MAX_IO, Payload, Types, Vote, damaged, data_len};
 
 /// A file is full with this many records, whatever their size.
@@ -115,34 +115,6 @@ fn check_end(path: &Path, end: u64, synced: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the log's files read as the disk has them.
-///
-/// The records after the mark may be only in the page cache, because their process was killed or their sync has failed. They are written
-/// again. Merely dropping them could leave a torn log, whose replica needs both others to recover.
-fn reload_files(folder: &Folder, synced: u64) -> io::Result<()> {
-    for name in list(&folder.path().join("log"))? {
-        let Ok(start) = raft_log::chunked_wal::Config::parse_chunk_file_name(&name) else { continue };
-        let name = format!("log/{name}");
-        let offset = synced.saturating_sub(start);
-
-        let cached = folder.open_to_read(&name)?;
-        let mut reader = cached.reader();
-        let mut unsynced = Vec::new();
-        reader
-            .seek(SeekFrom::Start(offset))
-            .and_then(|_| reader.read_to_end(&mut unsynced))
-            .map_err(at(cached.path()))?;
-
-        // The pages are dropped first, because a file system may take a cached page's blocks for initialized when they are not.
-        let file = folder.open(&name)?;
-        if !unsynced.is_empty() {
-            file.change(|file| file.write_all_at(&unsynced, offset))?;
-            file.reload()?;
-        }
-    }
-    folder.sync_inner("log")
-}
-
 fn load(path: &Path, file_bytes: usize) -> io::Result<RaftLog<Types>> {
     let mut config = raft_log::Config::new(path.to_str().ok_or_else(|| at(path)(damaged("the path is not UTF-8")))?);
     // The default would add 1 ms to each write. `Log` collects the entries that arrive during a sync.
@@ -167,7 +139,7 @@ impl Wal {
         let path = folder.path().join("log");
         let synced = Mark::read(folder.path())?;
         check_end(&path, end_of_files(&path)?, synced)?;
-        reload_files(folder, synced)?;
+        reload_log(folder)?;
 
         let log = load(&path, file_bytes)?;
         // raft-log cuts off an end that has become zeroes, and begins a new file there. So a record must end at the mark.
@@ -197,12 +169,18 @@ impl Wal {
         self.folder.check()
     }
 
-    /// Begins a new file, so that the open one goes if all its entries are purged, and frees raft-log's buffers.
-    pub(super) fn shrink(self) -> io::Result<Self> {
+    /// Ends raft-log's thread, and makes sure that the disk has the newest file, before a reboot takes its cached pages.
+    pub(super) fn finish(self) -> io::Result<()> {
         // The removal of purged files follows the last sync, and a drop would only log its failure.
         self.log.wait_worker_idle().map_err(|error| self.fail(error))?;
-        let Self { log, folder, path, file_bytes, .. } = self;
-        drop(log);
+        drop(self.log);
+        reload_log(&self.folder).map_err(|error| self.folder.fail(error))
+    }
+
+    /// Begins a new file, so that the open one goes if all its entries are purged, and frees raft-log's buffers.
+    pub(super) fn shrink(self) -> io::Result<Self> {
+        let (folder, path, file_bytes) = (self.folder.clone(), self.path.clone(), self.file_bytes);
+        self.finish()?;
 
         // raft-log closes a file only when it is full, which under this limit it is after any record.
         let tiny = load(&path, 1).map_err(|error| folder.fail(error))?;

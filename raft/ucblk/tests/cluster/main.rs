@@ -121,6 +121,7 @@ fn main() -> ExitCode {
         pools::a_transfer_into_a_full_pool_is_repeated(false),
         pools::a_transfer_into_a_full_pool_is_repeated(true),
         pools::verify_and_the_scrub_read_the_disk,
+        pools::a_log_is_written_again_where_only_the_cache_has_it,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
         syncs::status_notices_a_dead_disk_below_a_quiet_volume,

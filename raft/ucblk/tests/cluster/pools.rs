@@ -179,3 +179,28 @@ pub async fn verify_and_the_scrub_read_the_disk() {
     bed.run("verify v").await;
     assert!(is_mended(offset));
 }
+
+pub async fn a_log_is_written_again_where_only_the_cache_has_it() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000");
+    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+    bed = bed.with_volume("1M").await;
+    write(&bed.open().await, 0, 1).await.unwrap();
+    bed.becomes_well().await;
+
+    for node in [0, 1] {
+        let path = bed.root.join(format!("pool{node}/disk"));
+        let file = bed.log_files(node).pop().unwrap();
+        let first_block = std::fs::read(file).unwrap()[..64].to_vec();
+        let content = std::fs::read(&path).unwrap();
+        let block = content.chunks(BLOCK as usize).position(|block| block.starts_with(&first_block)).unwrap();
+        crate::bed::flip(&path, block as u64 * BLOCK + 70, 0);
+    }
+
+    // One node has its chance at its stop, and the other at its start.
+    assert!(bed.nodes.remove(&0).unwrap().terminate().await);
+    bed.kill(1);
+    bed.start(&[1]).await;
+
+    remount(&mut bed).await;
+    bed.becomes_well().await;
+}

@@ -1,0 +1,68 @@
+//! Makes the log's files read as the disk has them. Its functions block.
+//!
+//! The newest records may be only in the page cache: their process was killed, their sync has failed, or the device has dropped a part of
+//! a write without an error, as a loop device on a full file system can. They are written again. Merely dropping them would leave a log
+//! that is damaged, or torn so that its replica needs both others to recover.
+
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+
+use raft_log::chunked_wal::Config;
+
+use super::file::{at, list};
+use super::folder::{Folder, Handle};
+use super::mark::Mark;
+use super::sparse::BLOCK;
+
+/// How often the same blocks are written before the disk counts as failing.
+const ATTEMPTS: usize = 3;
+
+pub(super) fn reload_log(folder: &Folder) -> io::Result<()> {
+    let synced = Mark::read(folder.path())?;
+    for name in list(&folder.path().join("log"))? {
+        let Ok(start) = Config::parse_chunk_file_name(&name) else { continue };
+        let name = format!("log/{name}");
+
+        // A file that is full and synced has left the cache already.
+        let cached = folder.open_to_read(&name)?;
+        let len = cached.reader().metadata().map_err(at(cached.path()))?.len();
+        let mut content = Vec::new();
+        if start.saturating_add(len) >= synced {
+            cached.reader().read_to_end(&mut content).map_err(at(cached.path()))?;
+        }
+
+        restore(&folder.open(&name)?, &content)?;
+    }
+    folder.sync_inner("log")
+}
+
+/// Makes the disk have `content` at the start of a file whose pages were just dropped. After a failure, the cache has it again.
+fn restore(file: &Handle, content: &[u8]) -> io::Result<()> {
+    let mut has_written = write_differences(file, content)?;
+    for _ in 0..ATTEMPTS {
+        if !has_written {
+            break;
+        }
+        file.reload()?;
+        has_written = write_differences(file, content)?;
+    }
+
+    if has_written {
+        return Err(file.folder().fail(at(file.path())(io::Error::other("the disk loses writes without an error"))));
+    }
+    Ok(())
+}
+
+/// Returns false if there are none.
+fn write_differences(file: &Handle, content: &[u8]) -> io::Result<bool> {
+    let mut has_written = false;
+    let mut buffer = [0; BLOCK];
+    for (offset, block) in (0..).step_by(BLOCK).zip(content.chunks(BLOCK)) {
+        let found = &mut buffer[..block.len()];
+        if file.reader().read_exact_at(found, offset).is_err() || found != block {
+            file.change(|file| file.write_all_at(block, offset))?;
+            has_written = true;
+        }
+    }
+    Ok(has_written)
+}
