@@ -34,7 +34,14 @@ pub async fn on_thin_disks(bed: &Bed, nodes: &[usize]) -> Vec<Mount> {
     mounts
 }
 
+/// A line of shell that gives `limit` to a node's loop device as the KiB of its longest request. Linux reports success for a request
+/// of which only the start fits into the pool, and with single blocks there is none.
+fn limit_requests(node: usize, limit: &str) -> String {
+    format!("(cd /sys/dev/block/$(mountpoint -d node{node})/queue && echo {limit} >max_sectors_kb) || :")
+}
+
 pub async fn fill(bed: &Bed, node: usize) {
+    bed.sh(&limit_requests(node, "4")).await;
     let line = format!(
         "PATH=$PATH:/usr/sbin; sync -f node{node}; fstrim node{node}
          mount -o remount,size=$(df -k --output=used pool{node} | tail -1 | tr -d ' ')k pool{node}"
@@ -45,6 +52,7 @@ pub async fn fill(bed: &Bed, node: usize) {
 
 pub async fn extend(bed: &Bed, node: usize) {
     bed.sh(&format!("mount -o remount,size={POOL_SIZE} pool{node}")).await;
+    bed.sh(&limit_requests(node, "$(cat max_hw_sectors_kb)")).await;
 }
 
 /// Kills the nodes that run, and starts the members with empty page caches.
