@@ -1,6 +1,6 @@
 //! The parts of the command `ucblk`. They are public only for its tests, and may change.
 //!
-//! One volume is one raft group, and one sparse file on each of three nodes. `docs/raft.md` describes the design and the files.
+//! One volume is one raft group, and one sparse file on each of three nodes. `docs/raft.md` has its promises, and `FORMAT.md` its files.
 
 pub mod access;
 pub mod cli;
