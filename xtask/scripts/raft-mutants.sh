@@ -33,3 +33,6 @@ mutant syncs/a_checkpoint_syncs_before_it_renames store/image.rs 's/self.sync().
 mutant rot/a_stale_superblock_is_noticed command/verify.rs 's/|(a, b)| a != b/|_| false/'
 mutant rot/a_lost_checksum_brings_no_old_block_back store/volume/intake.rs 's/takes_damage: true/takes_damage: false/'
 mutant tears/a_torn_replica_elects_nobody_who_lacks_its_entries node/recovery.rs 's/if last >= Some(&needed)/if (last >= Some(\&needed)) | true/'
+mutant pools/a_transfer_into_a_full_pool_is_repeated/true store/folder.rs '/fn open(/,/^    }/ s/handle.reload()/handle.sync()/'
+mutant pools/a_log_is_written_again_where_only_the_cache_has_it store/reload.rs 's/, &content)?;/, \&content[..0])?;/'
+mutant pools/verify_and_the_scrub_read_the_disk store/image.rs 's/self.inspect_in(range, Source::Disk)/self.inspect(range)/'
