@@ -1,4 +1,4 @@
-//! Measures the figures of `docs/raft.md`, with three nodes and default settings on this host.
+//! Measures the figures of `docs/raft.md` and of `README.md` here, with three nodes and default settings on this host.
 //!
 //! `cargo bench -p ucblk --bench figures [PART...]`. [`PARTS`] has the parts, and `fio` stands for all that begin with it. Those need
 //! `xtask/scripts/raft-released.sh --release` first. The nodes' files go below `TMPDIR`, and take up to 12 GiB.
@@ -22,7 +22,7 @@ const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp")
 const PARTS: [&str; 9] =
     ["fio-auto", "fio-tcp", "fio-ucx", "fio-qemu", "convert", "cost", "pause", "transfer", "groups"];
 
-const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/768573b6-optimized/ucblk");
+const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/ca6cbf57-optimized/ucblk");
 
 const URI: &str = "'nbd+unix:///v?socket=v.sock'";
 
@@ -117,7 +117,7 @@ async fn both_builds(scheme: &str, size: &str) -> [Contender; 2] {
     old.tool = OPTIMIZED_RELEASE;
     [
         Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), size).await,
-        Contender::ucblk(format!("768573b6 over {name}"), old, size).await,
+        Contender::ucblk(format!("ca6cbf57 over {name}"), old, size).await,
     ]
 }
 

@@ -214,10 +214,10 @@ pub async fn the_released_directory_opens_whole() {
     bed.assert_equal_images().await;
 }
 
-/// Three nodes of 768573b6 that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in
-/// place. The ports 17400 to 17402 of 127.38.0.2 must be free.
-pub async fn the_directory_with_crcs_opens_whole() {
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-768573b6");
+/// Three nodes of a release that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in
+/// place. Those of 768573b6 have CRCs, and those of ca6cbf57 hashes. The ports 17400 to 17402 of `host` must be free.
+pub async fn the_directory_with_checksums_opens_whole(release: &str, host: &str) {
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/ucblk-{release}"));
     let _lock = lock(&released);
     let mut bed = Bed::new("tcp", "--election-timeout 1000");
     let expected = std::fs::read_to_string(released.join("cksum")).unwrap();
@@ -230,7 +230,7 @@ pub async fn the_directory_with_crcs_opens_whole() {
         bed.flip(node, 900 << 10, 0);
         bed.flip(node, node as u64 * 4096, 0);
     }
-    bed.prefix = "tcp://127.38.0.2:1740".to_owned();
+    bed.prefix = format!("tcp://{host}:1740");
     bed.start_all().await;
 
     let disk = bed.open().await;

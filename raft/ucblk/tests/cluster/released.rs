@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use crate::bed::{Bed, RELEASED, RELEASED_WITH_CRCS, UCBLK, eventually, output, shell};
+use crate::bed::{Bed, RELEASED, RELEASED_LAST, RELEASED_WITH_CRCS, UCBLK, eventually, output, shell};
 
 const QEMU_IO: &str = "qemu-io -f raw 'nbd+unix:///v?socket=v.sock'";
 
@@ -12,6 +12,7 @@ pub fn bed(release: &str, scheme: &str, released: &[usize]) -> Bed {
     bed.release = match release {
         "89063b0" => RELEASED,
         "768573b6" => RELEASED_WITH_CRCS,
+        "ca6cbf57" => RELEASED_LAST,
         _ => panic!("{release} is no release"),
     };
     assert!(std::path::Path::new(bed.release).exists(), "run xtask/scripts/raft-released.sh first");

@@ -109,7 +109,7 @@ pub async fn status_and_salvage_name_a_torn_log_that_is_the_most_recent() {
     assert_eq!(["stale", "torn"].map(|name| std::fs::read(bed.root.join(name)).unwrap()[0]), [1, 2]);
 }
 
-/// Needs the release, whose nodes do not tell where their logs end.
+/// Needs the release. Nodes up to 768573b6 do not tell where their logs end.
 pub async fn a_torn_replica_recovers_among_older_nodes(release: &str) {
     let mut bed = crate::released::bed(release, "tcp", &[1, 2]);
     bed.tool = crate::bed::UCBLK;
