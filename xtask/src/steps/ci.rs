@@ -235,7 +235,10 @@ pub(super) const STEPS: &[Step] = &[
             "sh xtask/scripts/raft-released.sh",
         ],
         lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
-        long: &["cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
+        long: &[
+            "UCRPC_LONG=1 sh xtask/scripts/raft-released.sh",
+            "cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3",
+        ],
     },
     Step {
         name: "python",
