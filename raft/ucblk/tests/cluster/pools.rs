@@ -150,12 +150,10 @@ fn blocks_on_disk(bed: &Bed, node: usize, value: u64) -> Vec<u64> {
     blocks.filter(|(_, block)| *block == wanted).map(|(offset, _)| offset).collect()
 }
 
-/// Damages a block on the disk of node 0, while its page cache has the right one. Returns the offset on the disk.
-async fn damage_below_the_cache(bed: &Bed, value: u64) -> u64 {
-    bed.sh(&format!("cat {} >/dev/null; sync -f node0", bed.image(0).display())).await;
-    let [offset] = blocks_on_disk(bed, 0, value)[..] else { panic!("the disk has not exactly one such block") };
+/// Damages the disk of node 0 at `offset`, while its page cache has the right image.
+async fn damage_below_the_cache(bed: &Bed, offset: u64) {
+    bed.sh(&format!("cat {} >/dev/null", bed.image(0).display())).await;
     crate::bed::flip(&bed.root.join("pool0/disk"), offset, 0);
-    offset
 }
 
 pub async fn verify_and_the_scrub_read_the_disk() {
@@ -168,24 +166,25 @@ pub async fn verify_and_the_scrub_read_the_disk() {
 
     // After this, no replay writes the block again, and the first scrub is seconds away.
     assert!(bed.nodes.remove(&0).unwrap().terminate().await);
+    let [offset] = blocks_on_disk(&bed, 0, VALUE)[..] else { panic!("the disk has not exactly one such block") };
     bed.start(&[0]).await;
     let pool = std::fs::File::open(bed.root.join("pool0/disk")).unwrap();
-    let is_mended = |offset| {
+    let is_mended = || {
         let mut block = vec![0; BLOCK as usize];
         pool.read_exact_at(&mut block, offset).unwrap();
         block == filled(VALUE, BLOCK)
     };
 
-    let offset = damage_below_the_cache(&bed, VALUE).await;
+    damage_below_the_cache(&bed, offset).await;
     eventually("the scrub finds it", async || bed.log(0).contains("damaged blocks of v").then_some(())).await;
     bed.sh("sync -f node0").await;
-    assert!(is_mended(offset));
+    assert!(is_mended());
 
     // The next scrub is a day away.
-    let offset = damage_below_the_cache(&bed, VALUE).await;
+    damage_below_the_cache(&bed, offset).await;
     bed.becomes_well().await;
     bed.run("verify v").await;
-    assert!(is_mended(offset));
+    assert!(is_mended());
 }
 
 pub async fn a_log_is_written_again_where_only_the_cache_has_it() {
