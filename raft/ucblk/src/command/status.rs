@@ -161,11 +161,19 @@ fn wait(found: &Found<'_>) -> Option<String> {
     Some(format!("the export of {} has been waiting for {seconds} s", found.volume.name))
 }
 
+/// Where to salvage a volume without a quorum, unless two replicas only wait for their disks or for each other.
 fn best_log(found: &Found<'_>) -> Option<String> {
+    let replicas = || found.replicas.iter().map(|(.., info)| info);
+    let may_return =
+        |info: &ReplicaInfo| info.awaits_disk || (!info.is_torn && ![Role::Failed, Role::Empty].contains(&info.role()));
+    if replicas().filter(|info| may_return(info)).count() > 1 {
+        return None;
+    }
+
     let (last, addresses) = recency::most_recent(found)?;
-    let told = found.replicas.iter().filter(|(.., info)| info.last_entry.is_some()).count();
+    let told = replicas().filter(|info| info.last_entry.is_some()).count();
     Some(format!(
-        "the most recent log of {} is on {} ({}; logs compared: {told}); if no quorum can return, salvage the volume there",
+        "the most recent log of {} is on {} ({}; logs compared: {told}); if the others are lost for good, salvage it there",
         found.volume.name,
         addresses.join(" and "),
         recency::show(last)

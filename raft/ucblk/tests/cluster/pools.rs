@@ -83,6 +83,7 @@ pub async fn replicas_start_again_and_keep_answered_writes_after_all_pools_were_
     }
     let outage = async {
         bed.status_says("starts again when its disk").await;
+        assert!(!output(bed.command("status")).await.1.contains("salvage"));
         for node in bed.members {
             extend(&bed, node).await;
         }
