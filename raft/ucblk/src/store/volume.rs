@@ -32,7 +32,6 @@ use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
 use crate::proto::{ChecksumReply, Identity, Ownership, Patch, PieceReply, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
-use checkpoint::{Checkpoint, Occasion};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
 const CHECKSUMS: usize = 64;
@@ -392,6 +391,18 @@ impl Volume {
         })
     }
 }
+
+/// Why `state` gets another checkpoint.
+#[derive(Clone, Copy, PartialEq)]
+enum Occasion {
+    Checkpoint,
+    Transfer,
+    /// It has the value of `State::stopped_at`.
+    Stop(Option<LogId>),
+}
+
+/// The state between two batches, which becomes a checkpoint while later entries are applied.
+pub(crate) struct Checkpoint(Volume, SnapshotOf<Types, Snapshot>);
 
 impl RaftStateMachine<Types> for Volume {
     type SnapshotData = Snapshot;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 
-use super::{Live, UNKNOWN, Volume};
+use super::{Checkpoint, Live, Occasion, UNKNOWN, Volume};
 use crate::machine::Machine;
 use crate::proto::State;
 use crate::store::changes::Changes;
@@ -15,15 +15,6 @@ use crate::store::image::{Image, Synced};
 use crate::store::snapshot::Snapshot;
 use crate::store::state;
 use crate::types::{LogId, Types};
-
-/// Why `state` gets another checkpoint.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Occasion {
-    Checkpoint,
-    Transfer,
-    /// It has the value of `State::stopped_at`.
-    Stop(Option<LogId>),
-}
 
 impl Volume {
     /// Makes a last checkpoint, after which the next start need not trust any block. Call it when raft has stopped, with the last entry
@@ -135,9 +126,6 @@ impl Volume {
         SnapshotOf::<Types, _> { meta: machine.meta.clone(), snapshot }
     }
 }
-
-/// The state between two batches, which becomes a checkpoint while later entries are applied.
-pub(crate) struct Checkpoint(pub(super) Volume, pub(super) SnapshotOf<Types, Snapshot>);
 
 impl RaftSnapshotBuilder<Types> for Checkpoint {
     type SnapshotData = Snapshot;
