@@ -17,7 +17,7 @@ import numpy as np
 import pytest
 from support import HERE, PATIENCE, listen_address, run, start, until
 from test_cancellation import at_each_turn, eventually
-from test_released import PYTHONS, RELEASE
+from test_released import PYTHONS
 
 import ucrpc
 from ucrpc import _binding, _native, _pieces, _pieces_handler
@@ -393,7 +393,7 @@ with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
 """
 
 
-@pytest.mark.parametrize("build", ["today", RELEASE])
+@pytest.mark.parametrize("build", [it for it in ("today", "768573b6") if it in PYTHONS])
 def test_a_server_without_pieces_gets_whole_messages(build: str) -> None:
     with start(*PYTHONS[build], "-c", WITHOUT_PIECES) as child:
         channel = ucrpc.Channel(child.address, timeout=PATIENCE, max_message=HUGE)

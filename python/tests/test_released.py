@@ -1,5 +1,6 @@
 """Programs of releases run unchanged, and their wheels talk to today's."""
 
+import os
 import sys
 from pathlib import Path
 
@@ -7,10 +8,11 @@ import api
 import pytest
 from support import HERE, listen_address, run, start
 
-RELEASE = "768573b6"
-PROGRAMS = HERE / "released" / RELEASE
-PACKAGE = HERE.parent / "target/released" / RELEASE
-PYTHONS = {"today": [sys.executable], RELEASE: ["env", f"PYTHONPATH={PACKAGE}", sys.executable]}
+RELEASES = ["768573b6", "ca6cbf57"]
+# Each wheel takes a build, so only the long form has them all.
+PEERS = RELEASES if os.environ.get("UCRPC_LONG") else RELEASES[-1:]
+PACKAGES = HERE.parent / "target/released"
+PYTHONS = {"today": [sys.executable]} | {it: ["env", f"PYTHONPATH={PACKAGES / it}", sys.executable] for it in PEERS}
 
 
 def test_the_list_has_the_public_api() -> None:
@@ -18,18 +20,26 @@ def test_the_list_has_the_public_api() -> None:
     assert list(api.lines()) == listed, "if no program breaks, run `sh xtask/scripts/python.sh api`"
 
 
-def test_the_released_wheel_is_the_one_that_runs() -> None:
-    found = run(*PYTHONS[RELEASE], "-c", "import ucrpc; print(ucrpc._native.__file__)").stdout
-    assert Path(found).is_relative_to(PACKAGE), "run `sh xtask/scripts/python.sh build`"
+@pytest.mark.parametrize("peer", PEERS)
+def test_the_released_wheel_is_the_one_that_runs(peer: str) -> None:
+    found = run(*PYTHONS[peer], "-c", "import ucrpc; print(ucrpc._native.__file__)").stdout
+    assert Path(found).is_relative_to(PACKAGES / peer), "run `sh xtask/scripts/python.sh build`"
 
 
-def test_the_released_program_runs(tmp_path: Path) -> None:
-    run(sys.executable, "-W", "error", PROGRAMS / "program.py", cwd=tmp_path)
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_released_program_runs(release: str, tmp_path: Path) -> None:
+    run(sys.executable, "-W", "error", HERE / "released" / release / "program.py", cwd=tmp_path)
 
 
-@pytest.mark.parametrize(("client", "server"), [("today", RELEASE), (RELEASE, "today")])
-def test_the_wheels_call_each_other(client: str, server: str) -> None:
+@pytest.mark.parametrize("is_client", [True, False], ids=["calls", "serves"])
+@pytest.mark.parametrize(
+    ("peer", "release"), [(peer, it) for peer in PEERS for it in RELEASES[: RELEASES.index(peer) + 1]]
+)
+def test_the_wheels_call_each_other(peer: str, release: str, is_client: bool) -> None:
+    """With the programs of each release that the peer can run."""
+    client, server = (peer, "today") if is_client else ("today", peer)
+    programs = HERE / "released" / release
     addresses = map(listen_address, ["tcp", "unix", "shm", "auto", "ucx"])
-    with start(*PYTHONS[server], PROGRAMS / "services.py", *addresses) as child:
-        used = run(*PYTHONS[client], PROGRAMS / "calls.py", *child.address.split()).stdout
+    with start(*PYTHONS[server], programs / "services.py", *addresses) as child:
+        used = run(*PYTHONS[client], programs / "calls.py", *child.address.split()).stdout
     assert used.split() == ["tcp", "unix", "shm", "shm", "ucx"]

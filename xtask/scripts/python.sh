@@ -2,7 +2,7 @@
 # python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
 #   It also installs the wheel of the last release in python/target/released.
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
-# python.sh test [ARGUMENT...]: runs pytest against that wheel.
+# python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the oldest wheel is a peer too.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
 set -eu
@@ -52,7 +52,7 @@ build)
     "$bin/ruff" format --check .
     rm -rf "$out/dist"
     export RUSTFLAGS='-D warnings'
-    install_released 768573b6
+    install_released ca6cbf57
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
     export RUSTC_WORKSPACE_WRAPPER=clippy-driver
     "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
@@ -71,6 +71,9 @@ api)
     "$bin/python" tests/api.py >../tests/api/python.txt
     ;;
 test)
+    if [ -n "${UCRPC_LONG:-}" ]; then
+        RUSTFLAGS='-D warnings' install_released 768573b6
+    fi
     cd tests
     exec "$bin/pytest" --quiet "$@"
     ;;
