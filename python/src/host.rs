@@ -161,6 +161,16 @@ impl Host {
         op.result(py)
     }
 
+    /// Lets the dispatcher read what has arrived, without waiting for more. Requests stay in their inbox.
+    fn catch_up(&self, py: Python<'_>) -> PyResult<()> {
+        py.detach(|| {
+            let dispatcher = &self.local()?.dispatcher;
+            let until = Instant::now() + TIME_SLICE;
+            while dispatcher.turn() && Instant::now() < until {}
+            Ok(())
+        })
+    }
+
     /// Sends a response straight from the handler's arrays, within `Request::max_loan`. They are copied only if the transport
     /// does not take them now, so they are the program's again when this returns.
     fn reply(

@@ -7,6 +7,7 @@
 mod call;
 mod callback;
 mod channel;
+mod claim;
 mod dispatchers;
 mod errors;
 mod exchange;
@@ -36,6 +37,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         channel::Channel,
+        claim::Claim,
         fork::prepare_for_forks,
         host::Host,
         inbox::Inbox,

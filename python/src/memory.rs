@@ -3,4 +3,5 @@
 pub(crate) mod buffer;
 pub(crate) mod dlpack;
 pub(crate) mod export;
+pub(crate) mod footprint;
 pub(crate) mod release;

@@ -133,6 +133,14 @@ impl Op {
         self.result(py)
     }
 
+    /// Polls once, so that a call is queued. Somebody must wait for the operation soon, because nothing wakes them before that.
+    fn start(&self, py: Python<'_>) {
+        match self.is_light {
+            true => _ = self.poll(Waker::noop()),
+            false => _ = py.detach(|| self.poll(Waker::noop())),
+        }
+    }
+
     /// The result of an operation that has ended.
     pub(crate) fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let state = std::mem::replace(&mut *lock(&self.state), State::Gone);

@@ -35,6 +35,14 @@ def transport(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
+@pytest.fixture(params=["whole", "in pieces"])
+def size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Both sides of the threshold, for the typed calls with arrays that this process makes."""
+    if request.param == "in pieces":
+        monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
+        monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_ARRAYS", 0)
+
+
 @pytest.fixture
 def child(transport: str) -> Iterator[Child]:
     """A server with async handlers in a process of its own, which the test may pause or kill."""

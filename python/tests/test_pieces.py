@@ -20,7 +20,7 @@ from test_cancellation import at_each_turn, eventually
 from test_released import PYTHONS
 
 import ucrpc
-from ucrpc import _binding, _native, _pieces, _pieces_handler
+from ucrpc import _binding, _native, _pieces, _runners, _served_pieces
 from ucrpc._dtypes import Array
 
 HUGE = 8 << 30
@@ -32,6 +32,7 @@ KINDS = pytest.mark.parametrize("kind", ["plain", "workers", "async"])
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_binding, "_MAX_WHOLE_BYTES", 100_000)
+    monkeypatch.setattr(_served_pieces, "_MAX_INTERCEPTED_SNAPSHOT", 100_000)
     monkeypatch.setattr(_pieces, "_BATCH", 700_000)
 
 
@@ -237,10 +238,11 @@ def test_a_client_that_lies_or_stalls_fails_only_its_call(kind: str, monkeypatch
 
         store.own = {"a": np.zeros(STALLING, "int8")}
         with monkeypatch.context() as patch:
-            patch.setattr(_pieces_handler, "_STALL", 0.05)
+            patch.setattr(_runners, "_STALL", 0.05)
             sender, replies = announce(channel, STALLING)
             assert "stalled" in failure(replies).message
 
+            patch.setattr(_served_pieces, "_MAX_SNAPSHOT", 0)
             unread, _ = channel._native.open("test.Store/weights:pieces", b"{}", None, None).wait()
             until(lambda: len(store.errors) == 5)
             assert "stalled" in str(store.errors[-1])

@@ -66,6 +66,15 @@ def test_only_a_client_with_a_name_is_admitted(kind: str, transport: str) -> Non
         assert connect(server).channel.bind(identity)() == "ada"
 
 
+def test_an_authenticator_may_be_an_object_with_an_async_call() -> None:
+    class Authenticator:
+        async def __call__(self, credentials: bytes, cx: ucrpc.Context) -> str:
+            return credentials.decode()
+
+    with ucrpc.Server(listen_address("tcp"), who, authenticator=Authenticator()) as server:
+        assert connect(server).channel.bind(identity)() == "good"
+
+
 @KINDS
 def test_interceptors_enclose_calls_and_whole_streams(kind: str) -> None:
     ended = []

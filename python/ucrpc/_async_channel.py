@@ -40,23 +40,22 @@ class AsyncChannel(Caller):
     async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
+        if prepared.into:
+            return await _steps.run_async(self._exchange(method, message, prepared))
         body, parts = await finish(native.call(method, message, prepared, parent()))
         return Reply(body, unpack_response(parts, prepared, body))
 
     async def _upload(self, method: str, requests: AsyncIterator[bytes], options: CallOptions) -> Reply[bytes]:
-        native = self._native or self._reopen()
-        prepared = Prepared(options, CALL_OPTIONS)
         producer = Producer()
-        op = native.call(method, producer.messages, prepared, parent())
+        call = self._exchange(method, producer.messages, Prepared(options, CALL_OPTIONS))
         sending = asyncio.create_task(send_all(requests, producer))
         try:
-            body, parts = await finish(op)
+            return await _steps.run_async(call)
         except RpcError:
             producer.raise_error()
             raise
         finally:
             sending.cancel()
-        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self,

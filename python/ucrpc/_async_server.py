@@ -10,6 +10,7 @@ from typing import Self, Unpack
 from . import _native
 from ._context import current
 from ._reactor import finish
+from ._runners import OnLoop
 from ._service import Servable
 from ._serving import GRACE, LINGER, Endpoints, Plan, ServerOptions
 
@@ -31,8 +32,11 @@ class AsyncServer:
             self._loop = asyncio.get_running_loop()
         except RuntimeError:
             raise RuntimeError("an AsyncServer needs a running event loop: outside one, use Server") from None
+        loop = self._loop
+        plan.loop = lambda: loop
         self._handlers = plan.handlers
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._runner = OnLoop(self._tasks)
         self._shutdown: _native.Op | None = None
         self._closing: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
@@ -107,7 +111,7 @@ class AsyncServer:
             self._timer = self._loop.call_at(due, self._on_timer)
 
     def _start(self, request: _native.Request) -> None:
-        handler = self._handlers[request.method].run_async(request, self._tasks)
+        handler = self._handlers[request.method].serve(request, self._runner)
         if sys.version_info >= (3, 12):
             task = asyncio.Task(handler, loop=self._loop, eager_start=True)
         else:

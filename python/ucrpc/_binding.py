@@ -100,10 +100,27 @@ class Binding:
         if into:
             downloads = _needs_pieces(into) or (downloads and not all(map(_arrays.is_native, into.values())))
         if (uploads or downloads) and time.monotonic() >= self._pieces_from:
-            return self._in_pieces(channel, parent(), message, arrays, into, uploads)
+            opening = Prepared({**self._options, "send": None if uploads else arrays}, CALL_OPTIONS)
+            if opening.timeout is None:
+                # The channel's own timeout would end when the stream is open.
+                opening.timeout = self._caller._settings.timeout
+            call = self._in_pieces(channel, parent(), opening, message, arrays, into, uploads)
+            return self._caller._owning(into, call, opening) if into else call
 
         prepared = self._prepare(None if packed else arrays, into)
+        if into and prepared:
+            return self._caller._owning(into, self._whole(channel, parent(), prepared, message, packed), prepared)
         return channel.call(self.path, message, prepared, parent(), packed), prepared
+
+    def _whole(
+        self,
+        channel: _native.Channel,
+        served: _native.Request | None,
+        prepared: Prepared | None,
+        message: bytes,
+        packed: _native.Packed | None = None,
+    ) -> Steps[Any]:
+        return self.decode((yield channel.call(self.path, message, prepared, served, packed)), prepared)
 
     def _prepare(self, send: dict[str, Array] | None, into: dict[str, Array] | None) -> Prepared | None:
         if not (self._options or send or into):
@@ -136,18 +153,13 @@ class Binding:
         self,
         channel: _native.Channel,
         served: _native.Request | None,
+        opening: Prepared,
         message: bytes,
         arrays: dict[str, Array],
         into: dict[str, Array] | None,
         uploads: bool,
     ) -> Steps[Any]:
-        settings = self._caller._settings
-        request = Outgoing(message, arrays, settings.max_message, "channel") if uploads else None
-        opening = Prepared({**self._options, "send": None if uploads else arrays}, CALL_OPTIONS)
-        if opening.timeout is None:
-            # The channel's own timeout would end when the stream is open.
-            opening.timeout = settings.timeout
-
+        request = Outgoing(message, arrays, self._caller._settings.max_message, "channel") if uploads else None
         sender, pieces = _native.pipe()
         try:
             replies, _ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
@@ -159,8 +171,7 @@ class Binding:
         else:
             return (yield from self._exchange(request, sender, replies, into))
 
-        prepared = self._prepare(arrays, into)
-        return self.decode((yield channel.call(self.path, message, prepared, served)), prepared)
+        return (yield from self._whole(channel, served, self._prepare(arrays, into), message))
 
     def _exchange(
         self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None

@@ -3,19 +3,28 @@
 import contextlib
 import contextvars
 import errno
+import math
 import os
+import time
 import weakref
-from collections.abc import Iterator, Sequence
-from typing import Any, Unpack
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, TypeVar, Unpack
 
 from . import _logging, _native
 from ._context import current
+from ._dtypes import Array
+from ._errors import DeadlineExceeded
 from ._options import (
     ChannelOptions,
     ChannelSettings,
+    Prepared,
     check_names,
     check_types,
 )
+from ._received import Reply, unpack_response
+from ._steps import Steps, Timed
+
+T = TypeVar("T")
 
 _channels: weakref.WeakSet["Caller"] = weakref.WeakSet()
 # What a forked child has inherited. It must not use these channels, and need not close them.
@@ -55,10 +64,53 @@ class Caller:
         self._is_closed = True
         self._native = None
 
+    def _owning(
+        self, into: Mapping[str, Array], call: Steps[T], options: Prepared, is_upload: bool = False
+    ) -> Steps[T]:
+        """Runs `call` while it owns the memory of `into`. The wait for that shortens the timeout in its `options`."""
+        served = current.get()
+        claim = _native.Claim(list(into.values()), None if served is None else served._claim)
+        try:
+            if claim.is_waiting:
+                timeout = self._settings.timeout if options.timeout is None else options.timeout
+                left = yield from _wait_for(claim, timeout)
+                # The channel's timeout does not limit a whole upload.
+                if options.timeout is not None or not is_upload:
+                    options.timeout = left
+            return (yield from call)
+        finally:
+            claim.release()
+
+    def _exchange(self, method: str, request: bytes | _native.Receiver, options: Prepared) -> Steps[Reply[bytes]]:
+        """A call that gets one message."""
+        call = _call(self._native or self._reopen(), method, request, options)
+        return self._owning(options.into, call, options, not isinstance(request, bytes)) if options.into else call
+
     @property
     def transports(self) -> list[str]:
         """What each open connection runs over: "shm", "ucx", "tcp", "unix" or "mem"."""
         return [] if self._native is None else self._native.transports()
+
+
+def _call(
+    channel: _native.Channel, method: str, request: bytes | _native.Receiver, options: Prepared
+) -> Steps[Reply[bytes]]:
+    body, parts = yield channel.call(method, request, options, parent())
+    return Reply(body, unpack_response(parts, options, body))
+
+
+def _wait_for(claim: _native.Claim, timeout: float | None) -> Steps[float | None]:
+    """Waits within the deadline of the call, and returns what is left of its `timeout`."""
+    start = time.monotonic()
+    limits = (timeout, None if (served := parent()) is None else served.time_left)
+    limit = min((it for it in limits if it is not None), default=math.inf)
+    try:
+        yield claim.granted() if limit == math.inf else Timed(claim.granted(), limit)
+    except TimeoutError:
+        error = DeadlineExceeded("another call has owned the memory of into until the deadline: use other arrays")
+        error.did_not_run = True
+        raise error from None
+    return None if timeout is None else max(timeout - (time.monotonic() - start), 0.0)
 
 
 def parent() -> _native.Request | None:

@@ -1,6 +1,7 @@
 """The blocking channel."""
 
 import contextvars
+import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
@@ -67,9 +68,8 @@ class Stream(Received, Iterator[T_co]):
         self.close()
 
 
-def _produce(requests: Iterator[bytes]) -> Producer:
+def _produce(requests: Iterator[bytes], producer: Producer) -> None:
     """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
-    producer = Producer()
 
     def send_all() -> None:
         try:
@@ -80,13 +80,19 @@ def _produce(requests: Iterator[bytes]) -> Producer:
 
     context = contextvars.copy_context()
     start_thread("ucrpc-send", lambda: context.run(send_all))
-    return producer
 
 
-async def _result_of(call: tuple[_native.Op, Prepared | None] | _steps.Steps[Any], binding: Binding) -> Any:
-    if isinstance(call, tuple):
-        return binding.decode(await finish(call[0]), call[1])
-    return await _steps.run_async(call)
+def _start(binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+    """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
+    call = binding.start(args, kwargs)
+    if not isinstance(call, tuple):
+        return _steps.start(call)
+    call[0].start()
+    return _result_of(*call, binding)
+
+
+async def _result_of(op: _native.Op, prepared: Prepared | None, binding: Binding) -> Any:
+    return binding.decode(await finish(op), prepared)
 
 
 class Channel(Caller):
@@ -110,21 +116,22 @@ class Channel(Caller):
     def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
+        if prepared.into:
+            return _steps.run(self._exchange(method, message, prepared))
         body, parts = native.call(method, message, prepared, parent()).wait()
         return Reply(body, unpack_response(parts, prepared, body))
 
     def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
-        native = self._native or self._reopen()
-        prepared = Prepared(options, CALL_OPTIONS)
-        producer = _produce(requests)
+        producer = Producer()
+        call = self._exchange(method, producer.messages, Prepared(options, CALL_OPTIONS))
+        _produce(requests, producer)
         try:
-            body, parts = native.call(method, producer.messages, prepared, parent()).wait()
+            return _steps.run(call)
         except RpcError:
             producer.raise_error()
             raise
         finally:
             producer.messages.close()
-        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self, method: str, request: bytes | Iterator[bytes], decode: Callable[[_native.Unread], T], options: CallOptions
@@ -134,7 +141,8 @@ class Channel(Caller):
         if isinstance(request, bytes):
             messages, parts = native.open(method, request, prepared, parent()).wait()
             return Stream(messages, unpack_response(parts, None), decode, None)
-        producer = _produce(request)
+        producer = Producer()
+        _produce(request, producer)
         try:
             messages, parts = native.open(method, producer.messages, prepared, parent()).wait()
         finally:
@@ -183,8 +191,7 @@ class Channel(Caller):
 
         vars(remote)["_ucrpc_binding"] = binding
         if not binding.is_stream:
-            # This takes the arguments at once, and leaves the waiting to an event loop.
-            vars(remote)["_ucrpc_start"] = lambda args, kwargs: _result_of(binding.start(args, kwargs), binding)
+            vars(remote)["_ucrpc_start"] = functools.partial(_start, binding)
         return remote
 
     def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:

@@ -1,6 +1,7 @@
 """The call that a handler serves."""
 
 import asyncio
+import contextlib
 import contextvars
 import os
 import threading
@@ -21,7 +22,17 @@ T_co = TypeVar("T_co", covariant=True)
 class Context(Received):
     """The call that a handler serves: the caller's `metadata`, `arrays` and `views`, and what to `send` back."""
 
-    __slots__ = ("_arguments", "_request", "_response", "_result")
+    __slots__ = (
+        "_arguments",
+        "_claim",
+        "_has_written",
+        "_held",
+        "_is_in_pieces",
+        "_request",
+        "_response",
+        "_result",
+        "_sender",
+    )
 
     def __init__(self, request: _native.Request):
         self._request = request
@@ -30,6 +41,17 @@ class Context(Received):
         # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
         self._arguments: dict[str, Array] | None = None
         self._result: dict[str, Array] | None = None
+        self._sender: _native.Sender | None = None
+        self._is_in_pieces = False
+        self._claim: _native.Claim | None = None
+        self._has_written = False
+        self._held: contextlib.ExitStack | None = None
+
+    def _until_end(self) -> contextlib.ExitStack:
+        """Takes what the call holds until it has been answered."""
+        if self._held is None:
+            self._held = contextlib.ExitStack()
+        return self._held
 
     def _get(self) -> Contents:
         if self._contents is None:
@@ -65,8 +87,10 @@ class Context(Received):
         """Adds arrays and metadata to the response. They are not sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
+        An interceptor may also call this after the handler, unless that streams. Only a result of more than 64 MiB
+        has left by then, so that further arrays cannot join it.
         """
-        if self._request.is_answered:
+        if self._request.is_answered and not self._is_in_pieces:
             raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")
         if self._response is None:
             self._response = ({}, {})
@@ -118,7 +142,17 @@ class Context(Received):
         """Responds with a stream."""
         sender, messages = _native.pipe()
         self._request.open(messages, self._parts())
+        self._sender = sender
         return sender
+
+    @property
+    def has_written(self) -> bool:
+        """True once the call has begun to write to the arrays of the method's `into`.
+
+        If a call fails while this is false, those arrays are as they were. An interceptor can tell in this way
+        whether a model is still whole.
+        """
+        return self._has_written
 
     @property
     def time_left(self) -> float | None:

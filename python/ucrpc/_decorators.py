@@ -11,6 +11,8 @@ from typing import Any
 
 
 def is_async(function: Callable[..., Any]) -> bool:
+    if inspect.iscoroutinefunction(type(function).__call__):
+        return True
     function = _unwrap(function)
     return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
 

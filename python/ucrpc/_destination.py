@@ -1,23 +1,26 @@
 """The `into` of a method, which lets a server receive into its own arrays."""
 
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, TypeAlias
 
-from . import _json
+from . import _json, _native, _steps
 from ._arguments import Signature
-from ._errors import InvalidArgument
+from ._context import Context
+from ._errors import InvalidArgument, bad_request
+from ._layout import Malformed
 from ._pieces import Incoming
+from ._runners import Runner, check_alive
 from ._steps import Steps
 from ._targets import to_targets
 
-Chooser: TypeAlias = Callable[..., Mapping[str, Any]]
+Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
 
 
 class Destination:
     def __init__(self, choose: Chooser, method: Callable[..., Any], signature: Signature):
-        if not callable(choose) or inspect.iscoroutinefunction(choose):
-            raise TypeError('into must be a plain function, such as lambda: {"state": model.state_dict()}')
+        if not callable(choose):
+            raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
 
         known = inspect.signature(method).parameters
         wanted = inspect.signature(choose).parameters.values()
@@ -29,8 +32,44 @@ class Destination:
         self._signature = signature
         self._defaults = {it.name: known[it.name].default for it in wanted if it.name in known}
 
-    def place(self, request: Incoming) -> Steps[None]:
-        """Chooses the memory. All that can be checked without the other arrays is checked before that is written."""
+    async def receive_whole(self, cx: Context, runner: Runner) -> None:
+        """Copies the arrays of a request that has arrived in one message to their places."""
+        try:
+            request = Incoming.of_request(cx._request)
+            await self.place(request, cx, runner, _at_once)
+            _steps.run(request.read())
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+        cx._set_arrays(request.arrays)
+
+    async def place(
+        self, request: Incoming, cx: Context, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
+    ) -> None:
+        """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
+        arguments = await run(self._read_arguments(request))
+
+        # The call may have waited in an interceptor, and `into` may take an engine out of service.
+        check_alive(cx._request)
+        chosen = self._choose(**{name: arguments.get(name, default) for name, default in self._defaults.items()})
+        if inspect.isawaitable(chosen):
+            chosen = await runner.resolve(chosen, cx._request)
+        if not isinstance(chosen, Mapping):
+            raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
+
+        targets = to_targets(dict(_by_path(chosen, "")))
+        try:
+            request.place(targets, "request")
+        except ValueError as error:
+            raise InvalidArgument(f"the server's {error}") from None
+
+        if targets:
+            cx._claim = _native.Claim(list(targets.values()), None)
+            cx._until_end().callback(cx._claim.release)
+            await runner.acquire(cx._claim, cx._request)
+            cx._has_written = True
+
+    def _read_arguments(self, request: Incoming) -> Steps[dict[str, Any]]:
+        """Those that `into` takes, and those without arrays."""
         parsed = _json.parse(request.message)
         self._signature.check_names(parsed)
         references = {name: _json.names_in(value) for name, value in parsed.items()}
@@ -40,16 +79,11 @@ class Destination:
         values = _json.resolve([parsed[name] for name in early], request.arrays, self._signature.max_repeated)
         arguments = dict(zip(early, values, strict=True))
         self._signature.apply_annotations(arguments)
+        return arguments
 
-        chosen = self._choose(**{name: arguments.get(name, default) for name, default in self._defaults.items()})
-        if not isinstance(chosen, Mapping):
-            raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
 
-        targets = to_targets(dict(_by_path(chosen, "")))
-        try:
-            request.place(targets, "request")
-        except ValueError as error:
-            raise InvalidArgument(f"the server's {error}") from None
+async def _at_once(steps: Steps[Any]) -> Any:
+    return _steps.run(steps)
 
 
 def _by_path(container: Any, prefix: str) -> Iterator[tuple[str, Any]]:

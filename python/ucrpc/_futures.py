@@ -20,7 +20,10 @@ _loops: dict[int, asyncio.AbstractEventLoop] = {}
 
 
 def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> concurrent.futures.Future[T]:
-    """Starts a call of a function from `Channel.bind` or `Channel.proxy`, and returns at once.
+    """Starts a call of a function from `Channel.bind` or `Channel.proxy`, and returns without waiting for it.
+
+    The call is queued by then, so no later call of this thread overtakes it on the way to the same server. That does
+    not hold while it waits for another call that receives into the same memory.
 
     Its arrays are the caller's again when the future is done. The future counts as running, so it cannot be cancelled.
     All callbacks run on one thread, and must not block.

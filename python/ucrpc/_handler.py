@@ -1,26 +1,26 @@
-"""Runs one handler for one request."""
+"""The lifecycle of a call on a server, for plain and async handlers and for every way in which arrays travel."""
 
 import asyncio
 import contextlib
 import dataclasses
 import inspect
-from collections.abc import AsyncIterable, Callable, Iterator
-from contextlib import AbstractContextManager
+from collections.abc import AsyncIterable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias
 
 from . import _metadata, _native
 from ._context import Context, Requests, current
+from ._destination import Destination
 from ._errors import INTERNAL, Cancelled, RpcError
 from ._logging import log
-from ._reactor import finish
+from ._pieces import SUFFIX
+from ._runners import Runner
+from ._served_pieces import Offer, Pieces
 
 # A meta has 64 KiB, and a character up to four bytes.
 _MAX_ERROR_TEXT = 4096
 
-_UNREAD = "nobody reads the stream any more"
-_UNINTERCEPTED = contextlib.nullcontext()
-
-Interceptor: TypeAlias = Callable[[str, Context], AbstractContextManager[object]]
+Interceptor: TypeAlias = Callable[[str, Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -35,108 +35,91 @@ class Handler:
     client_streaming: bool = False
     server_streaming: bool = False
     interceptors: tuple[Interceptor, ...] = ()
+    destination: Destination | None = None
+    offer: Offer = Offer.NEVER
+    pieces: Pieces | None = None
+    """Set for the twin of a method whose arrays travel in pieces."""
 
     def declaration(self) -> tuple[str, bool, bool]:
         """The method's name on the wire, and whether the client and the server stream there."""
-        return self.path.rpartition("/")[2], self.client_streaming, self.server_streaming
+        name = self.path.rpartition("/")[2]
+        return (name + SUFFIX, True, True) if self.pieces else (name, self.client_streaming, self.server_streaming)
 
-    def _start(self, request: _native.Request, cx: Context) -> Any:
-        if self.decode is None:
-            return self.function(request.message, cx)
-        messages = request.take_messages() if self.client_streaming else None
-        return self.function(self.decode(request.message) if messages is None else Requests(messages, self.decode), cx)
+    async def serve(self, request: _native.Request, runner: Runner) -> None:
+        """Answers a request. It needs a `contextvars.Context` that ends with the call."""
+        cx = Context(request)
+        current.set(cx)
+        try:
+            response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
+            if self.pieces is not None and cx._sender is None:
+                await self.pieces.send_copied(response, cx, runner)
 
-    def _encode(self, result: Any, cx: Context) -> Any:
-        """Returns `bytes`, or for a stream also a list of buffers."""
-        return result if self.encode is None else self.encode(result, cx)
+            if cx._sender is None:
+                cx._reply(response, runner.host)
+            else:
+                cx._sender.finish()
+        except BaseException as error:
+            (cx._sender or request).fail(self._failure(error))
+            if self.is_async and not isinstance(error, Exception):
+                raise
+        finally:
+            request.finish()
+            if cx._held is not None:
+                cx._held.close()
+            if runner.tasks is not None:
+                runner.tasks.pop(request.id, None)
 
-    def _intercepted(self, cx: Context) -> AbstractContextManager[object]:
-        return self._intercept(cx) if self.interceptors else _UNINTERCEPTED
-
-    @contextlib.contextmanager
-    def _intercept(self, cx: Context) -> Iterator[None]:
+    async def _intercept(self, cx: Context, runner: Runner) -> Any:
         has_succeeded = False
-        with contextlib.ExitStack() as stack:
+        async with contextlib.AsyncExitStack() as stack:
             for interceptor in self.interceptors:
-                stack.enter_context(interceptor(self.path, cx))
-            yield
+                manager = interceptor(self.path, cx)
+                if isinstance(manager, AbstractContextManager):
+                    stack.enter_context(manager)
+                else:
+                    await stack.enter_async_context(runner.adapt(manager, cx._request))
+
+            response = await self._handle(cx, runner)
             # An interceptor may hold a lock that protects these arrays.
             cx._copy_result()
             has_succeeded = True
         if not has_succeeded:
             raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
+        return response
 
-    def run(self, request: _native.Request, host: _native.Host | None = None) -> None:
-        """Runs a plain handler on this thread, in a `contextvars.Context` that ends with the call."""
-        cx = Context(request)
-        current.set(cx)
-        outlet: _native.Request | _native.Sender = request
-        try:
-            # Even an empty context manager is a noticeable part of a small call.
-            if not (self.interceptors or self.server_streaming):
-                return cx._reply(self._encode(self._start(request, cx), cx), host)
+    async def _handle(self, cx: Context, runner: Runner) -> Any:
+        """What interceptors enclose. Returns the message of the response, which may have left through `cx._sender`."""
+        message: Any = cx._request.message
+        if self.pieces is not None and not message:
+            message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
+        elif self.destination is not None:
+            await self.destination.receive_whole(cx, runner)
+        elif self.decode is not None:
+            messages = cx._request.take_messages() if self.client_streaming else None
+            message = self.decode(message) if messages is None else Requests(messages, self.decode)
 
-            with self._intercepted(cx):
-                result = self._start(request, cx)
-                if self.server_streaming:
-                    items = iter(result)
-                    outlet = cx._open()
-                    self._stream(items, outlet, cx)
-                else:
-                    message = self._encode(result, cx)
+        result = self.function(message, cx)
+        if self.server_streaming:
+            return await self._stream(result, cx, runner)
+        if self.is_async:
+            result = await result
 
-            if self.server_streaming:
-                outlet.finish()
-            else:
-                cx._reply(message, host)
-        except BaseException as error:
-            outlet.fail(self._failure(error))
-        finally:
-            request.finish()
+        response = result if self.encode is None else self.encode(result, cx)
+        if self.pieces is not None:
+            await self.pieces.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
+        return response
 
-    def _stream(self, items: Iterator[Any], sender: _native.Sender, cx: Context) -> None:
-        try:
-            for item in items:
-                if not sender.send(self._encode(item, cx)).wait():
-                    raise Cancelled(_UNREAD)
-        finally:
-            if inspect.isgenerator(items):
-                items.close()
+    async def _stream(self, result: Any, cx: Context, runner: Runner) -> None:
+        if self.is_async and inspect.isawaitable(result):
+            result = await result
+        items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
+        iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
-    async def run_async(self, request: _native.Request, tasks: dict[int, asyncio.Task[None]]) -> None:
-        """Runs an async handler in a task of its own, and removes that from `tasks`."""
-        cx = Context(request)
-        current.set(cx)
-        outlet: _native.Request | _native.Sender = request
-        try:
-            with self._intercepted(cx):
-                result = self._start(request, cx)
-                if self.server_streaming:
-                    result = await result if inspect.isawaitable(result) else result
-                    items = aiter(result) if isinstance(result, AsyncIterable) else iter(result)
-                    outlet = cx._open()
-                    await self._stream_async(items, outlet, cx)
-                else:
-                    message = self._encode(await result, cx)
-
-            if self.server_streaming:
-                outlet.finish()
-            else:
-                cx._reply(message, None)
-        except BaseException as error:
-            outlet.fail(self._failure(error))
-            if not isinstance(error, Exception):
-                raise
-        finally:
-            request.finish()
-            tasks.pop(request.id, None)
-
-    async def _stream_async(self, items: Any, sender: _native.Sender, cx: Context) -> None:
-        iterator = items if isinstance(items, AsyncIterable) else as_async(items)
+        sender = cx._open()
         try:
             async for item in iterator:
-                if not await finish(sender.send(self._encode(item, cx))):
-                    raise Cancelled(_UNREAD)
+                if not await runner.wait(sender.send(item if self.encode is None else self.encode(item, cx))):
+                    raise Cancelled("nobody reads the stream any more")
         finally:
             if inspect.isasyncgen(iterator):
                 await iterator.aclose()

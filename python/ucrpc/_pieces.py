@@ -1,6 +1,6 @@
 """A message with its arrays as a whole stream, so that neither side holds a copy of them.
 
-`docs/wire-format.md` defines the format. `_binding.py` calls in this way, and `_pieces_handler.py` serves.
+`docs/wire-format.md` defines the format. `_binding.py` calls in this way, and `_served_pieces.py` serves.
 """
 
 import collections
@@ -69,9 +69,6 @@ class Outgoing:
         _check_size(self.size, limit, whose, bad_response if whose == "server" else bad_request)
         self._head = b"%b\n%b\n" % (message, _native.describe(arrays).encode())
         self._arrays = list(arrays.values())
-
-    def snapshot(self) -> None:
-        self._arrays = list(map(_arrays.snapshot, self._arrays))
 
     def send(self, sender: _native.Sender, replies: _native.Receiver | None = None) -> Steps[bool]:
         """Returns false if the peer has stopped reading, or has already replied."""

@@ -123,6 +123,7 @@ class Server:
     def _release(self) -> None:
         self._started.result().release()
         self._inbox.close()
+        self._plan.spare_loop.close()
         if (on_loop := self._on_loop) is not None:
             call_on(on_loop._loop, self._released.set)
 

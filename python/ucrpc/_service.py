@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
-from . import _json, _steps
+from . import _json
 from ._arguments import Signature, TypedSignature
 from ._context import Context
 from ._decorators import is_async
@@ -15,8 +15,7 @@ from ._errors import bad_request
 from ._handler import Handler
 from ._layout import Malformed
 from ._logging import log
-from ._pieces import Incoming
-from ._pieces_handler import PiecesHandler
+from ._served_pieces import Offer
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -44,16 +43,14 @@ class Method(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)
 
-    def _handlers(self, into: Chooser | None) -> list[Handler]:
+    def _handler(self, into: Chooser | None) -> Handler:
         destination = None if into is None else Destination(into, self._function, self._signature)
-        serve = self._serve if destination is None else functools.partial(self._serve_into, destination)
-        common = (self._path, serve, is_async(self._function))
+        common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
-            return [Handler(*common, encode=self._encode_item, server_streaming=True)]
+            return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
 
-        is_typed = isinstance(self._signature, TypedSignature)
-        in_pieces = PiecesHandler(*common, encode=self._encode, destination=destination, is_typed=is_typed)
-        return [Handler(*common, encode=self._encode), in_pieces]
+        offer = Offer.ALWAYS if isinstance(self._signature, TypedSignature) else Offer.ABOVE_A_FRAME
+        return Handler(*common, encode=self._encode, destination=destination, offer=offer)
 
     def _serve(self, message: bytes, cx: Context) -> Any:
         try:
@@ -62,18 +59,6 @@ class Method(Generic[P, R_co]):
             raise bad_request(str(error)) from None
         function: Callable[..., Any] = self._function
         return function(**self._signature.arguments(plain))
-
-    def _serve_into(self, destination: Destination, message: bytes, cx: Context) -> Any:
-        # Arrays that have come in pieces are in their places already.
-        if cx._arguments is None:
-            try:
-                request = Incoming.of_request(cx._request)
-                _steps.run(destination.place(request))
-                _steps.run(request.read())
-            except Malformed as error:
-                raise bad_request(str(error)) from None
-            cx._set_arrays(request.arrays)
-        return self._serve(message, cx)
 
     def _encode(self, result: Any, cx: Context) -> bytes:
         message, cx._result = self._signature.encode(result)
@@ -108,7 +93,7 @@ class Service(Servable):
             raise ValueError(f"{name!r} is no name for a service: write package.Service")
         self._name = name
         self._is_typed = typed
-        self._handlers: dict[str, list[Handler]] = {}
+        self._handlers: dict[str, Handler] = {}
         self._misleading: list[str] = []
 
     @classmethod
@@ -129,7 +114,7 @@ class Service(Servable):
 
         service = cls(name, typed=True)
         for member in members:
-            service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handlers(into.get(member)))
+            service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handler(into.get(member)))
         return service
 
     @overload
@@ -150,20 +135,19 @@ class Service(Servable):
             return functools.partial(self.method, into=into)
 
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handlers(into))
+        self._add(method._handler(into))
         self._misleading += [f"{name!r} of {function.__name__}" for name in method._signature.misleading]
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
         """Adds a function that gets the bytes of a request and a `Context`, and returns the bytes of the response."""
-        self._add([Handler(f"{self._name}/{function.__name__}", function, is_async(function))])
+        self._add(Handler(f"{self._name}/{function.__name__}", function, is_async(function)))
         return function
 
-    def _add(self, handlers: list[Handler]) -> None:
-        path = handlers[0].path
-        if path in self._handlers:
-            raise ValueError(f"the method {path} exists already")
-        self._handlers[path] = handlers
+    def _add(self, handler: Handler) -> None:
+        if handler.path in self._handlers:
+            raise ValueError(f"the method {handler.path} exists already")
+        self._handlers[handler.path] = handler
 
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
         if self._misleading:
@@ -171,4 +155,4 @@ class Service(Servable):
             names = ", ".join(self._misleading)
             log.warning("%s needs typed=True for these values to arrive as annotated: %s", self._name, names)
             self._misleading.clear()
-        return self._name, [handler for handlers in self._handlers.values() for handler in handlers]
+        return self._name, list(self._handlers.values())

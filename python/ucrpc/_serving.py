@@ -1,7 +1,9 @@
 """What the blocking server and that for asyncio have in common: settings, routes and threads."""
 
+import asyncio
 import contextvars
 import dataclasses
+import functools
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -14,9 +16,11 @@ from ._errors import ResourceExhausted
 from ._handler import Handler, Interceptor
 from ._native import Tls
 from ._options import MAX_MESSAGE, check_names, check_types
-from ._pieces_handler import Allowance, PiecesHandler
+from ._runners import OnThread
+from ._served_pieces import Pieces
 from ._service import Servable
 from ._threads import Thread, new_lock, start_thread
+from ._visit import SpareLoop
 
 # The default time that running calls get when a server closes, in seconds. Kubernetes ends a container after 30.
 GRACE = 20.0
@@ -85,13 +89,16 @@ def _identity(result: object, cx: Context) -> bytes:
     return result.encode()
 
 
-def _offered(handlers: list[Handler], allowance: Allowance) -> Iterator[Handler]:
-    """A transfer in pieces keeps a thread and may skip the result's copy, so a program must have asked for it."""
+def _with_twins(handlers: list[Handler], pieces: Pieces) -> Iterator[Handler]:
     for handler in handlers:
-        if not isinstance(handler, PiecesHandler):
-            yield handler
-        elif handler.is_typed or allowance.max_message > _native.MAX_FRAME:
-            yield dataclasses.replace(handler, allowance=allowance)
+        yield handler
+        if pieces.serves(handler.offer):
+            yield dataclasses.replace(handler, pieces=pieces)
+
+
+def _run(handler: Handler, request: _native.Request, runner: OnThread) -> None:
+    for _ in handler.serve(request, runner).__await__():
+        raise AssertionError("the call of a plain handler never suspends")
 
 
 class Plan:
@@ -114,9 +121,9 @@ class Plan:
         if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
             raise TypeError("interceptors and authenticators must be functions")
 
-        allowance = Allowance(self.settings.max_message)
+        pieces = Pieces(self.settings.max_message)
         declared = [service._ucrpc_service() for service in services]
-        self._services = [(name, list(_offered(handlers, allowance))) for name, handlers in declared]
+        self._services = [(name, list(_with_twins(handlers, pieces))) for name, handlers in declared]
         methods = [handler for _, handlers in self._services for handler in handlers]
         self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
         if authenticator is not None:
@@ -126,8 +133,12 @@ class Plan:
         self._spawning = new_lock()
         self._threads: list[Thread] = []
         self._plain = [
-            self._in_thread(it) if it.client_streaming or it.server_streaming else it.run for it in self.handlers
+            functools.partial(self._run_in_thread if it.client_streaming or it.server_streaming else _run, it)
+            for it in self.handlers
         ]
+        self.spare_loop = SpareLoop()
+        self.loop: Callable[[], asyncio.AbstractEventLoop] = self.spare_loop.get
+        """Gives the loop for the async interceptors and `into` of plain handlers."""
 
     def start(self, inbox_of: Callable[[Handler], _native.Inbox], host: _native.Host | None) -> _native.Server:
         _logging.forward()
@@ -144,9 +155,10 @@ class Plan:
     def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""
         plain = self._plain
+        runner = OnThread(self.loop, host)
         while (request := take()) is not None:
             # A context variable that a handler sets ends with its call.
-            contextvars.copy_context().run(plain[request.method], request, host)
+            contextvars.copy_context().run(plain[request.method], request, runner)
             # Its attachment may hold a buffer of the client, which must not wait for the next call.
             del request
 
@@ -164,23 +176,20 @@ class Plan:
         with self._spawning:
             return next((it for it in self._threads if it.is_alive()), None)
 
-    def _in_thread(self, handler: Handler) -> Callable[[_native.Request, _native.Host | None], None]:
-        def run(request: _native.Request) -> None:
+    def _run_in_thread(self, handler: Handler, request: _native.Request, _: OnThread) -> None:
+        def run() -> None:
             try:
-                handler.run(request)
+                _run(handler, request, OnThread(self.loop))
             finally:
                 self._stream_threads.release()
 
-        def start(request: _native.Request, host: _native.Host | None) -> None:
-            if self._stream_threads.acquire(blocking=False):
-                try:
-                    self.spawn("ucrpc-stream", lambda: run(request))
-                    return
-                except RuntimeError:
-                    self._stream_threads.release()
-            error = ResourceExhausted(
-                "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
-            )
-            request.fail((error.code, error.message, []))
-
-        return start
+        if self._stream_threads.acquire(blocking=False):
+            try:
+                self.spawn("ucrpc-stream", run)
+                return
+            except RuntimeError:
+                self._stream_threads.release()
+        error = ResourceExhausted(
+            "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
+        )
+        request.fail((error.code, error.message, []))

@@ -5,7 +5,10 @@ use std::{ffi::c_int, ptr::NonNull};
 use pyo3::{ffi, prelude::*};
 use ucrpc::{Bytes, RecvBuf, transport::gather::Memory};
 
-use super::release::{allow_forks, count_released, release};
+use super::{
+    footprint::{Block, Dimension},
+    release::{allow_forks, count_released, release},
+};
 
 /// Bytes of a copied piece. Several fit into a stream's window and a core's cache, and the pool reuses their buffers.
 const PIECE: usize = 512 << 10;
@@ -58,6 +61,18 @@ pub(crate) fn with_bytes_mut<T>(object: &Bound<'_, PyAny>, write: impl FnOnce(&m
     let view = View::new(object, ffi::PyBUF_WRITABLE)?;
     // SAFETY: the view was taken for writing, and keeps these bytes alive until `write` has returned. Nobody else uses them.
     Ok(write(unsafe { view.memory().as_mut() }))
+}
+
+/// Where the elements of an array lie. `None` if it has none.
+pub(crate) fn block_of(object: &Bound<'_, PyAny>) -> PyResult<Option<Block>> {
+    let view = View::new(object, ffi::PyBUF_STRIDES)?;
+    let raw = &*view.0;
+    let dimension = |index| {
+        // SAFETY: with this flag, the shape and the strides have a number for each dimension.
+        unsafe { Dimension { count: *raw.shape.add(index), stride: *raw.strides.add(index) } }
+    };
+    let dimensions = (0..raw.ndim.cast_unsigned() as usize).map(dimension).collect();
+    Ok((raw.len > 0).then(|| Block::new(raw.buf.addr().cast_signed(), raw.itemsize, dimensions)))
 }
 
 /// Contiguous memory, which Python can neither free nor move while this value lives.

@@ -1,0 +1,134 @@
+//! Gives the memory that calls receive into one owner at a time, among all servers and channels of the process.
+//!
+//! A claim covers all targets of a call, so no call holds some while it waits for others. Claims that overlap are granted in the
+//! order in which they were made. The exception is a claim of a handler's own call: it shares the handler's memory, and passes the
+//! claims that wait, because those may be waiting for that handler.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::{Poll, Waker},
+};
+
+use pyo3::prelude::*;
+use ucrpc::transport::__private::PerProcess;
+
+use crate::{
+    lock::lock,
+    memory::{export::block_of, footprint::Footprint},
+    op::Op,
+};
+
+static CLAIMS: PerProcess<Mutex<Claims>> = PerProcess::new(Mutex::default);
+
+/// A forked child goes on counting, so the claims that it has inherited name none of its own.
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
+enum State {
+    Waiting(Option<Waker>),
+    Held,
+}
+
+struct Entry {
+    footprint: Footprint,
+    /// The claim of the handler that makes this call.
+    parent: Option<u64>,
+    state: State,
+    /// The claims to look at again when this one ends. Each that waits is in one such list.
+    followers: Vec<u64>,
+}
+
+#[derive(Default)]
+struct Claims(BTreeMap<u64, Entry>);
+
+impl Claims {
+    /// Prefers the latest earlier claim, so that calls for the same memory form a chain, and each end wakes one of them.
+    fn obstacle(&self, id: u64) -> Option<u64> {
+        let entry = self.0.get(&id)?;
+        let is_held = |other: &Entry| matches!(other.state, State::Held);
+        let goes_first = |other: &Entry| is_held(other) || entry.parent.is_none() || entry.parent == other.parent;
+
+        let earlier = self.0.range(..id).rev().filter(|(_, other)| goes_first(other));
+        let later = self.0.range(id + 1..).filter(|(_, other)| is_held(other));
+        let mut rivals = earlier.chain(later).filter(|(other, _)| Some(**other) != entry.parent);
+        rivals.find(|(_, other)| other.footprint.overlaps(&entry.footprint)).map(|(other, _)| *other)
+    }
+
+    /// Grants a claim or queues it. Returns whom to wake.
+    fn consider(&mut self, id: u64) -> Option<Waker> {
+        if let Some(obstacle) = self.obstacle(id) {
+            self.0.get_mut(&obstacle)?.followers.push(id);
+            return None;
+        }
+        match std::mem::replace(&mut self.0.get_mut(&id)?.state, State::Held) {
+            State::Waiting(waker) => waker,
+            State::Held => None,
+        }
+    }
+
+    fn remove(&mut self, id: u64) -> Vec<Waker> {
+        let followers = self.0.remove(&id).map(|entry| entry.followers).unwrap_or_default();
+        followers.into_iter().filter_map(|follower| self.consider(follower)).collect()
+    }
+
+    fn waker_of(&mut self, id: u64) -> Option<&mut Option<Waker>> {
+        match &mut self.0.get_mut(&id)?.state {
+            State::Waiting(waker) => Some(waker),
+            State::Held => None,
+        }
+    }
+}
+
+/// A place in the queue for the memory of some arrays, and then its ownership. It does not keep the arrays alive.
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Claim {
+    id: u64,
+}
+
+#[pymethods]
+impl Claim {
+    #[new]
+    fn new(arrays: Vec<Bound<'_, PyAny>>, parent: Option<&Self>) -> PyResult<Self> {
+        let blocks = arrays.iter().filter_map(|array| block_of(array).transpose());
+        let footprint = Footprint::new(blocks.collect::<PyResult<_>>()?);
+
+        let mut claims = lock(CLAIMS.get());
+        let id = NEXT_ID.fetch_add(1, Relaxed);
+        let parent = parent.map(|parent| parent.id).filter(|parent| claims.0.contains_key(parent));
+        claims.0.insert(id, Entry { footprint, parent, state: State::Waiting(None), followers: Vec::new() });
+        claims.consider(id);
+        Ok(Self { id })
+    }
+
+    #[getter]
+    fn is_waiting(&self) -> bool {
+        lock(CLAIMS.get()).waker_of(self.id).is_some()
+    }
+
+    /// Ends when the claim no longer waits. Cancelling the operation keeps the place in the queue.
+    fn granted(&self) -> Op {
+        let id = self.id;
+        Op::new(poll_fn(move |cx| {
+            let mut claims = lock(CLAIMS.get());
+            let Some(waker) = claims.waker_of(id) else { return Poll::Ready(Ok(None::<bool>)) };
+            *waker = Some(cx.waker().clone());
+            Poll::Pending
+        }))
+    }
+
+    /// Gives up the memory, or the place in the queue.
+    fn release(&self) {
+        let granted = lock(CLAIMS.get()).remove(self.id);
+        granted.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.release();
+    }
+}

@@ -1,0 +1,98 @@
+"""The server's side of calls whose result, and perhaps whose arguments, travel in pieces.
+
+The transfers keep the thread of a plain handler, so that the next handler on that thread does not run in the middle of
+one. They run inside the interceptors, which may hold a lock on the arrays, unless the result has been copied.
+"""
+
+import contextlib
+import enum
+from collections.abc import Iterator
+
+from . import _arrays, _native
+from ._context import Context
+from ._destination import Destination
+from ._errors import Cancelled, ResourceExhausted, bad_request
+from ._layout import Malformed
+from ._pieces import Incoming, Outgoing
+from ._runners import Runner
+
+# Other tasks run while the result of an async handler leaves, so one of up to so many bytes is copied first.
+_MAX_SNAPSHOT = 256 << 20
+# A result that could have travelled whole is copied inside the interceptors, as it would be then.
+_MAX_INTERCEPTED_SNAPSHOT = 64 << 20
+
+
+class Offer(enum.Enum):
+    """When a method also answers in pieces. That may skip the result's copy, so a program must have asked for it."""
+
+    NEVER = enum.auto()
+    ABOVE_A_FRAME = enum.auto()
+    """If the server's `max_message` is more than one frame holds."""
+    ALWAYS = enum.auto()
+
+
+class Pieces:
+    """Limits the bytes of one message of a server, and those of all requests that its async handlers have."""
+
+    def __init__(self, max_message: int):
+        self._max_message = max_message
+        self._left = max(2 * max_message, 1 << 30)
+
+    def serves(self, offer: Offer) -> bool:
+        return offer is Offer.ALWAYS or (offer is Offer.ABOVE_A_FRAME and self._max_message > _native.MAX_FRAME)
+
+    @contextlib.contextmanager
+    def _taking(self, size: int) -> Iterator[None]:
+        if size > self._left:
+            raise ResourceExhausted("the running requests have twice the server's max_message: raise it, or try later")
+        self._left -= size
+        try:
+            yield
+        finally:
+            self._left += size
+
+    async def receive(self, destination: Destination | None, cx: Context, runner: Runner, is_async: bool) -> bytes:
+        """Reads the client's stream, and returns the JSON of the request."""
+        stream = cx._request.take_messages()
+        assert stream is not None
+        try:
+            request = await runner.transfer(Incoming.begin(stream, self._max_message, "server"))
+            # The number of workers bounds the memory of plain handlers.
+            if is_async:
+                cx._until_end().enter_context(self._taking(request.size))
+            if destination is not None:
+                await destination.place(request, cx, runner, runner.transfer)
+            await runner.transfer(request.read())
+            await runner.transfer(request.end())
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+
+        cx._set_arrays(request.arrays)
+        return request.message
+
+    async def copy_or_send(
+        self, message: bytes, cx: Context, runner: Runner, is_async: bool, is_intercepted: bool
+    ) -> None:
+        """Ends the use of the handler's arrays. After a copy, interceptors can still add arrays to the response."""
+        result = cx._result or {}
+        size = _arrays.total_bytes(result)
+        if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
+            # The arrays of a region are never copied.
+            is_detached = all(_arrays.is_immutable(it) or not _arrays.needs_no_snapshot(it) for it in result.values())
+            cx._copy_result()
+            if is_detached:
+                return
+        await self._send(message, cx, runner)
+
+    async def send_copied(self, message: bytes, cx: Context, runner: Runner) -> None:
+        if cx._claim is not None:
+            cx._claim.release()
+        await self._send(message, cx, runner)
+
+    async def _send(self, message: bytes, cx: Context, runner: Runner) -> None:
+        response = Outgoing(message, cx._take_arrays(), self._max_message, "server")
+        sender = cx._open()
+        # Interceptors may still call `cx.send`. A bound function returns only the result, so no caller misses that.
+        cx._is_in_pieces = True
+        if not await runner.transfer(response.send(sender)):
+            raise Cancelled("nobody reads the result any more")
