@@ -46,6 +46,12 @@ def to_array(tensor: Any) -> Array:
     dtype = _dtypes.by_name(_NAMES[kind])
     if 0 in shape:
         return np.empty(shape, dtype)
+    # torch exports a wrapper, or a tensor whose storage was freed, as its offset from the address 0.
+    if address == (tensor.storage_offset() * dtype.itemsize if hasattr(tensor, "storage_offset") else 0):
+        raise TypeError(
+            f"this {type(tensor).__name__} has no storage of its own: send a plain tensor, "
+            "such as full_tensor() or to_local() of a DTensor"
+        )
     interface = {
         "version": 3,
         "data": (address, not is_writable),
