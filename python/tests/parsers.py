@@ -6,7 +6,7 @@ An input is a message of a stream, because that passes through all parsers: JSON
 import json
 import sys
 
-from ucrpc import ResourceExhausted, _json, _layout, _native, _pieces, _steps
+from ucrpc import ResourceExhausted, _json, _layout, _native, _pieces, _steps, _unset
 
 
 def in_pieces(item: bytes) -> bytes | None:
@@ -33,7 +33,8 @@ def is_accepted(item: bytes) -> bool:
     assert _json.names_at(item.partition(b"\n")[0], {"a", "b.0"}).keys() <= {"a", "b.0"}
     streamed = in_pieces(item)
     try:
-        _json.decode_item(_native.Unread(item))
+        message, arrays = _json.from_item(_native.Unread(item))
+        _unset.find(message, _json.decode(message, arrays))
     except _layout.Malformed:
         return False
     if item.count(b"\n") >= 2:
@@ -56,7 +57,8 @@ if __name__ == "__main__":
 
     for function in (
         _json.decode,
-        _json.decode_item,
+        _json.from_item,
+        _unset.find,
         _layout.views,
         _layout._parse.__wrapped__,
         _layout._is_shape,

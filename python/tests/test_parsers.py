@@ -47,7 +47,7 @@ def test_any_arrays_come_back() -> None:
     chance = random.Random(1)
     for _ in range(1000):
         arrays = random_arrays(chance)
-        assert outline(_json.decode_item(_native.Unread(encode_item(arrays)))) == outline(arrays)
+        assert outline(_json.decode(*_json.from_item(_native.Unread(encode_item(arrays))))) == outline(arrays)
 
 
 @pytest.mark.usefixtures("place_of_description")

@@ -43,3 +43,10 @@ def test_the_wheels_call_each_other(peer: str, release: str, is_client: bool) ->
     with start(*PYTHONS[server], programs / "services.py", *addresses) as child:
         used = run(*PYTHONS[client], programs / "calls.py", *child.address.split()).stdout
     assert used.split() == ["tcp", "unix", "shm", "shm", "ucx"]
+
+
+def test_models_arrive_with_the_oldest_pydantic_that_the_manual_promises() -> None:
+    python = ("env", f"PYTHONPATH={HERE.parent / 'target/oldest-pydantic'}", sys.executable)
+    version = run(*python, "-c", "import pydantic; print(pydantic.VERSION)").stdout
+    assert version.startswith("2.11."), "run `sh xtask/scripts/python.sh build`"
+    run(*python, "-m", "pytest", "--quiet", HERE / "test_pydantic.py")

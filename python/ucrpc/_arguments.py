@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import functools
 import inspect
 import math
 import types
@@ -12,12 +13,15 @@ from typing import Any
 
 import numpy as np
 
-from . import _json, _native, _values
+from . import _json, _native, _unset, _values
+from ._audit import Audit
 from ._decorators import is_generator
 from ._dtypes import Array
-from ._errors import InvalidArgument
+from ._errors import InvalidArgument, bad_response
 from ._layout import Malformed
-from ._values import Converter, is_model, is_tensor, scalar_type
+from ._shapes import is_model
+from ._unset import NOTHING, Unset
+from ._values import Converter, is_tensor, scalar_type
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -68,19 +72,23 @@ class Signature:
         self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
         self.misleading = [name for name, hint in hints.items() if _cannot_hold(hint)]
 
-    def encode(self, value: Any) -> tuple[bytes, dict[str, Array]]:
+    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         """The JSON, and the arrays that it refers to."""
-        return _native.encode(value, _json.simplify, _json.key_text)
+        return _native.encode(arguments, _json.simplify, _json.key_text)
 
-    def result(self, plain: Any) -> Any:
+    def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
+        return _native.encode(result, _json.simplify, _json.key_text)
+
+    def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
         """The function's result, or an item of its stream. Raises `Malformed`."""
-        return plain
+        return _json.decode(message, arrays)
 
-    def arguments(self, plain: Any) -> dict[str, Any]:
-        if type(plain) is not dict or plain.keys() != self._named:
-            self.check_names(plain)
-        arguments: dict[str, Any] = plain
-        self.apply_annotations(arguments)
+    def arguments(self, message: bytes, arrays: dict[str, Array]) -> dict[str, Any]:
+        """Raises `Malformed` or `InvalidArgument`."""
+        arguments: dict[str, Any] = _json.decode(message, arrays, self.max_repeated)
+        if type(arguments) is not dict or arguments.keys() != self._named:
+            self.check_names(arguments)
+        self.apply_annotations(arguments, message)
         return arguments
 
     def check_names(self, plain: Any) -> None:
@@ -91,7 +99,8 @@ class Signature:
         if self._others is None and not plain.keys() <= self._named:
             raise InvalidArgument(f"there is no parameter {min(plain.keys() - self._named)!r}")
 
-    def apply_annotations(self, arguments: dict[str, Any]) -> None:
+    def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
+        """Changes `arguments`, which has some or all of those in the message."""
         for name, (hint, fits) in self._checks.items():
             if name in arguments and not fits(value := arguments[name]):
                 found = f"an array of {value.dtype}" if isinstance(value, np.ndarray) else type(value).__name__
@@ -112,32 +121,79 @@ class TypedSignature(Signature):
         if (typing.get_origin(result) or result) in _STREAMS:
             self.is_stream = True
             result = next(iter(typing.get_args(result)), Any)
-        self._result = Converter(Any if result in (typing.NoReturn, typing.Never) else result, f"the result of {title}")
+        result = Any if result in (typing.NoReturn, typing.Never) else result
+        self._result = _Slot(result, f"the result of {title}")
         self.may_return_arrays = self._result.may_have_arrays
 
-        self._converters = {
-            name: Converter(hints.get(name, Any), f"the argument {name!r} of {title}")
+        self._slots = {
+            name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}")
             for name in inspect.signature(function).parameters
         }
-        if any(it.may_copy for it in (self._result, *self._converters.values())):
+        self._takes_models = any(it.has_models for it in self._slots.values())
+        if any(it.may_copy for it in (self._result, *self._slots.values())):
             self.max_repeated = _MAX_REPEATED
 
-    def encode(self, value: Any) -> tuple[bytes, dict[str, Array]]:
-        return _native.encode(value, _values.simplify, _values.key_text)
+    @functools.cached_property
+    def _watches_arguments(self) -> bool:
+        return any(it.audit.watches_sending for it in self._slots.values())
 
-    def result(self, plain: Any) -> Any:
+    def _slot(self, name: str) -> "_Slot | None":
+        return self._slots.get(name if self._others is None or name in self._named else self._others)
+
+    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+        encoded = _values.encode(arguments)
+        if not self._watches_arguments:
+            return encoded
+
         try:
-            return self._result.convert(plain)
+            for name, value in arguments.items():
+                if (slot := self._slot(name)) is not None and slot.audit.watches_sending:
+                    slot.audit.sending(value, encoded[0])
+        except Malformed as change:
+            error = InvalidArgument(str(change))
+            error.did_not_run = True
+            raise error from None
+        return encoded
+
+    def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
+        encoded = _values.encode(result)
+        if self._result.audit.watches_sending:
+            try:
+                self._result.audit.sending(result, encoded[0])
+            except Malformed as change:
+                raise bad_response(str(change)) from None
+        return encoded
+
+    def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
+        slot = self._result
+        plain = _json.decode(message, arrays, self.max_repeated)
+        try:
+            result = slot.convert(plain, _unset.find(message, plain) if slot.has_models else NOTHING)
+            if slot.audit.watches_receiving:
+                slot.audit.received(plain, result)
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
+        return result
 
-    def apply_annotations(self, arguments: dict[str, Any]) -> None:
+    def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
+        unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
         for name, plain in arguments.items():
-            parameter = name if self._others is None or name in self._named else self._others
+            slot = self._slots[name if self._others is None or name in self._named else self._others]
             try:
-                arguments[name] = self._converters[parameter].convert(plain)
+                arguments[name] = slot.convert(plain, unset)
+                if slot.audit.watches_receiving:
+                    slot.audit.received(plain, arguments[name])
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
+
+
+class _Slot(Converter):
+    """A parameter or a result."""
+
+    @functools.cached_property
+    def audit(self) -> Audit:
+        """It is made at the first call, because a model may refer to classes that are defined after the method."""
+        return Audit(self.hint, self.what)
 
 
 def _check_for(hint: Any) -> Callable[[Any], bool]:

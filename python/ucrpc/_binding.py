@@ -79,12 +79,12 @@ class Binding:
                 raise TypeError(f"{self.path} has got an argument both by position and by name")
 
         try:
-            return self._signature.encode(arguments)
+            return self._signature.encode_arguments(arguments)
         except TypeError:
             if self._signature is not _UNKNOWN:
                 raise
             # A name does not say whether its service is typed, and only a typed one can expect these values.
-            return _native.encode(arguments, _values.simplify, _values.key_text)
+            return _values.encode(arguments)
 
     def start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result."""
@@ -145,7 +145,7 @@ class Binding:
                 arrays = _layout.unpack(parts[0], parts[1])
             else:
                 arrays = {}
-            return self._signature.result(_json.decode(message, arrays, self._signature.max_repeated))
+            return self._signature.result(message, arrays)
         except Malformed as error:
             raise bad_response(str(error)) from None
 
@@ -186,7 +186,7 @@ class Binding:
                 response.place(into, "response")
             yield from response.read()
             yield from response.end()
-            return self._signature.result(_json.decode(response.message, response.arrays, self._signature.max_repeated))
+            return self._signature.result(response.message, response.arrays)
         except Malformed as error:
             raise bad_response(str(error)) from None
         finally:
@@ -200,7 +200,7 @@ class Binding:
 
     def decode_item(self, item: _native.Unread) -> Any:
         try:
-            return self._signature.result(_json.decode_item(item, self._signature.max_repeated))
+            return self._signature.result(*_json.from_item(item))
         except Malformed as error:
             raise bad_response(str(error)) from None
 

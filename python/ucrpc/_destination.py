@@ -78,7 +78,7 @@ class Destination:
 
         values = _json.resolve([parsed[name] for name in early], request.arrays, self._signature.max_repeated)
         arguments = dict(zip(early, values, strict=True))
-        self._signature.apply_annotations(arguments)
+        self._signature.apply_annotations(arguments, request.message)
         return arguments
 
 

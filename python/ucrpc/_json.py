@@ -118,9 +118,9 @@ def to_item(message: bytes, found: dict[str, Array]) -> bytes | list[Array | byt
     return [b"%b\n%b\n" % (message, text.encode()), *map(_arrays.packed, arrays.values()), trailer]
 
 
-def decode_item(item: _native.Unread, max_repeated: float = math.inf) -> Any:
+def from_item(item: _native.Unread) -> tuple[bytes, dict[str, Array]]:
     message = item.readline()
     description = item.readline()
     if not description.endswith(b"\n"):
-        return decode(message + description, {})
-    return decode(message, _layout.copies(description[:-1].decode(errors="replace"), item), max_repeated)
+        return message + description, {}
+    return message, _layout.copies(description[:-1].decode(errors="replace"), item)

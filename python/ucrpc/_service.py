@@ -54,18 +54,18 @@ class Method(Generic[P, R_co]):
 
     def _serve(self, message: bytes, cx: Context) -> Any:
         try:
-            plain = _json.decode(message, cx._read_arrays(), self._signature.max_repeated)
+            arguments = self._signature.arguments(message, cx._read_arrays())
         except Malformed as error:
             raise bad_request(str(error)) from None
         function: Callable[..., Any] = self._function
-        return function(**self._signature.arguments(plain))
+        return function(**arguments)
 
     def _encode(self, result: Any, cx: Context) -> bytes:
-        message, cx._result = self._signature.encode(result)
+        message, cx._result = self._signature.encode_result(result)
         return message
 
     def _encode_item(self, item: Any, cx: Context) -> Any:
-        return _json.to_item(*self._signature.encode(item))
+        return _json.to_item(*self._signature.encode_result(item))
 
 
 def public_methods(kind: type) -> list[str]:
@@ -81,11 +81,34 @@ def _is_instance_method(member: Any) -> bool:
     return not isinstance(member, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(member))
 
 
+def _compare_defaults(declared: Callable[..., Any], served: Callable[..., Any], path: str) -> None:
+    """A caller sends only the arguments that it was given, so a default in the interface is never used."""
+    ours = inspect.signature(served).parameters
+    for name, it in inspect.signature(declared).parameters.items():
+        if (
+            name in ours
+            and it.default is not it.empty
+            and it.default is not ...
+            and repr(it.default) != repr(ours[name].default)
+        ):
+            log.warning("%s ignores the interface's default for %r, which differs from its own", path, name)
+
+
 class Service(Servable):
     """A service whose methods are functions. `name` is its full name, such as "demo.Model".
 
-    With `typed`, arguments and results arrive as their annotations say. Otherwise tensors arrive as NumPy's arrays,
-    tuples as lists, and keys as strings.
+    With `typed`, arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
+
+    - An integer becomes a `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
+    - A `NamedTuple` travels by position, so both sides need its fields in the same order.
+    - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
+    - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. A
+      call by name has no annotation for that. Private attributes do not travel, and a `SecretStr` raises `TypeError`.
+    - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
+      time, these repeats may have 64 MiB in all.
+
+    Otherwise values arrive in JSON's form: tensors as NumPy's arrays, tuples as lists, and keys as strings.
+    Dataclasses, models and sets are refused, and the server logs one warning about the annotations that cannot hold.
     """
 
     def __init__(self, name: str, *, typed: bool = False):
@@ -102,7 +125,8 @@ class Service(Servable):
     ) -> Self:
         """A typed service with all public methods of an object, or only with those that the class `interface` has.
 
-        `into` maps names of methods to functions, as `Service.method` takes them.
+        `into` maps names of methods to functions, as `Service.method` takes them. The object's default arguments apply,
+        and the log has a warning for each that differs from the interface's.
         """
         if isinstance(target, type):
             raise TypeError(f"a service needs an instance of {target.__name__}, not the class")
@@ -115,6 +139,8 @@ class Service(Servable):
         service = cls(name, typed=True)
         for member in members:
             service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handler(into.get(member)))
+            if interface is not None:
+                _compare_defaults(getattr(interface, member), getattr(target, member), f"{name}/{member}")
         return service
 
     @overload
@@ -127,9 +153,34 @@ class Service(Servable):
         It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
         `NDArray[np.float32]` fail the call. A typed service raises `TypeError` for an annotation that cannot travel.
 
-        `into` chooses the memory for the arrays of each call. It takes any of the function's parameters, and returns a
-        dictionary from names of parameters to arrays, nested as the arguments are. If the call fails, they may be
-        partly written.
+        A decorator with `functools.wraps` keeps the function async or streaming if its source shows that the wrapper
+        returns the function's result unchanged. Any other wrapper must itself be `async def` or a generator for that.
+
+        `into` chooses the memory for the arrays of each call, and may be `async def`. It takes any of the function's
+        parameters, and returns a dictionary from names of parameters to arrays, nested as the arguments are.
+
+        - Arrays that it does not name get new memory. If one that it names is missing, or has another dtype or shape,
+          the call fails before anything is written. A call that fails later may leave them partly written, which
+          `Context.has_written` shows.
+        - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
+          other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
+        - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
+        - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
+          one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.
+
+        A call travels in pieces if its arguments or the caller's `into` have more than 64 MiB or 10,000 arrays, the
+        method does not stream, and both sides are newer than 0.1.1. Metrics list it as `METHOD:pieces`.
+
+        - Untyped services and calls by name do that only with a `max_message` of 2 GiB or more. Such a channel also
+          asks for pieces wherever a result's annotation allows arrays, so give frequent small calls another channel.
+        - A plain handler keeps its thread during both transfers. With at most one worker, no other plain call runs in
+          the middle of one. Streams, async handlers and further workers do.
+        - The result is read while it leaves, so nothing may change it until then. It is copied first if it has at most
+          256 MiB and the handler is async, or at most 64 MiB and the server has interceptors.
+        - The call is neither repeated nor hedged once its pieces have begun. The server ends it if the client takes
+          more than 30 s for 16 MiB.
+        - The requests that async handlers get in pieces have at most twice `max_message` together, or 1 GiB if that
+          is more.
         """
         if function is None:
             return functools.partial(self.method, into=into)

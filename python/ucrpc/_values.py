@@ -19,8 +19,12 @@ import msgspec
 import msgspec.inspect as kinds
 import numpy as np
 
-from . import _arrays, _dlpack, _dtypes, _json, _native
+from . import _arrays, _dlpack, _dtypes, _json, _native, _unset
+from ._dtypes import Array
 from ._layout import Malformed
+from ._models import restorer_of
+from ._shapes import is_model
+from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
@@ -49,10 +53,6 @@ def is_tensor(kind: Any) -> bool:
     return kind is getattr(sys.modules.get("torch"), "Tensor", ())
 
 
-def is_model(kind: Any) -> bool:
-    return isinstance(kind, type) and issubclass(kind, getattr(sys.modules.get("pydantic.main"), "BaseModel", ()))
-
-
 def scalar_type(hint: Any) -> type | None:
     """The type of the elements in an annotation such as `NDArray[np.float32]`."""
     origin = typing.get_origin(hint) or hint
@@ -60,6 +60,11 @@ def scalar_type(hint: Any) -> type | None:
         return origin
     is_union = origin in (typing.Union, types.UnionType)
     return None if is_union else next(filter(None, map(scalar_type, typing.get_args(hint))), None)
+
+
+def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
+    """The JSON, and the arrays that it refers to."""
+    return _unset.mark(*_native.encode(value, simplify, key_text))
 
 
 def simplify(value: Any) -> Any:
@@ -80,8 +85,10 @@ def _simplify(value: Any) -> Any:
     if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
         return _arrays.to_array(value)
     if is_model(type(value)):
-        return value.model_dump(by_alias=False, round_trip=True)
-    if isinstance(value, pathlib.PurePath):
+        dumped = value.model_dump(by_alias=False, round_trip=True)
+        _unset.note(value, dumped)
+        return dumped
+    if isinstance(value, pathlib.PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
 
     for scalar in _SCALARS:
@@ -98,7 +105,8 @@ class Converter:
     """Makes the values of one annotation. Raises `TypeError` if no message could satisfy that."""
 
     def __init__(self, hint: Any, what: str):
-        self._hint = hint
+        self.hint = hint
+        self.what = what
         try:
             parts = list(_parts(kinds.type_info(hint), set()))
             for part in parts:
@@ -106,7 +114,8 @@ class Converter:
         except (NameError, TypeError) as error:
             raise TypeError(f"{what} cannot arrive as {inspect.formatannotation(hint)}: {error}") from None
 
-        self.may_copy = any(isinstance(it, kinds.ByteArrayType) or is_model(getattr(it, "cls", None)) for it in parts)
+        self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
+        self.may_copy = self.has_models or any(isinstance(it, kinds.ByteArrayType) for it in parts)
         """Each reference to an array may become a copy of it."""
         self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
 
@@ -117,7 +126,7 @@ class Converter:
         # Neither do lists whose items all have this type.
         self._items = next((it for it in _SCALARS if hint == types.GenericAlias(list, it)), None)
 
-    def convert(self, plain: Any) -> Any:
+    def convert(self, plain: Any, unset: Unset) -> Any:
         """Raises `Malformed` if the value does not fit."""
         if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
             return plain
@@ -125,7 +134,7 @@ class Converter:
             return plain
 
         try:
-            return _convert(plain, self._hint)
+            return _convert(plain, self.hint, unset)
         except IndexError:
             # msgspec takes an array for a mapping, and looks up fields in it.
             raise Malformed("Expected `object`, got an array") from None
@@ -154,15 +163,16 @@ def _check(part: Any) -> None:
         raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
 
 
-def _convert(plain: Any, hint: Any) -> Any:
-    return msgspec.convert(plain, hint, builtin_types=_BYTES, str_keys=True, dec_hook=_restore)
+def _convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:
+    restore = functools.partial(_restore, unset=unset) if unset else _restore
+    return msgspec.convert(plain, hint, builtin_types=_BYTES, str_keys=True, dec_hook=restore)
 
 
-def _restore(hint: Any, plain: Any) -> Any:
+def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
     """msgspec refuses a result that is no instance of the annotation."""
     kind = typing.get_origin(hint) or hint
     if is_model(kind):
-        return _restore_model(kind, plain)
+        return restore_model(kind, plain, unset)
     if issubclass(kind, pathlib.PurePath):
         return kind(plain)
     if kind in _NUMBERS:
@@ -180,11 +190,11 @@ def _restore(hint: Any, plain: Any) -> Any:
     return plain
 
 
-def _restore_model(model: Any, plain: Any) -> Any:
-    if isinstance(plain, dict):
-        hints = _fields_with_tensors(model)
-        plain = {name: _convert(value, hints[name]) if name in hints else value for name, value in plain.items()}
-    return model.model_validate(plain, strict=False, by_alias=False, by_name=True)
+def restore_model(model: Any, plain: Any, unset: Unset) -> Any:
+    restorer = restorer_of(model)
+    hints = _fields_with_tensors(model) if isinstance(plain, dict) else {}
+    converted = {name: _convert(plain[name], hint, unset) for name, hint in hints.items() if name in plain}
+    return restorer.restore(plain, converted, unset)
 
 
 @functools.cache

@@ -1,6 +1,6 @@
 #!/bin/sh
 # python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
-#   It also installs the wheel of the last release in python/target/released.
+#   It also installs the wheel of the last release in python/target/released, and the oldest pydantic that we support.
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
 # python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the oldest wheel is a peer too.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
@@ -48,6 +48,7 @@ case $action in
 build)
     test -x "$bin/pip" || python3 -m venv "$out/venv"
     pip_install -r tests/requirements.txt
+    pip_install --upgrade --target "$out/oldest-pydantic" pydantic==2.11.0
     "$bin/ruff" check .
     "$bin/ruff" format --check .
     rm -rf "$out/dist"

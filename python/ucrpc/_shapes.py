@@ -1,0 +1,191 @@
+"""The structure of an annotation, to find the parts of a value that some rule concerns.
+
+msgspec's own description ends at pydantic's models, and drops the metadata of other libraries.
+"""
+
+import collections
+import dataclasses
+import sys
+import types
+import typing
+from collections import abc
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import msgspec
+
+COLLECTIONS = (list, tuple, set, frozenset, collections.deque)
+_ABSTRACT_COLLECTIONS = (abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet, abc.Collection)
+_WRAPPERS = (typing.Annotated, typing.Required, typing.NotRequired, typing.Final)
+
+
+def is_model(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, getattr(sys.modules.get("pydantic.main"), "BaseModel", ()))
+
+
+def is_root_model(kind: Any) -> bool:
+    return is_model(kind) and kind.__pydantic_root_model__
+
+
+@dataclasses.dataclass(eq=False)
+class Shape:
+    """One annotation. Its parts are `options`, `fields`, `positions` or `items`, and may lead back to it."""
+
+    hint: Any
+    kind: Any
+    """The class or the special form, without its arguments."""
+    options: list["Shape"] = dataclasses.field(default_factory=list)
+    """Those of a union other than `None`, or the one that `Annotated` or a root model wraps."""
+    fields: dict[str, "Shape"] = dataclasses.field(default_factory=dict)
+    """Those that travel."""
+    positions: list["Shape"] = dataclasses.field(default_factory=list)
+    items: "Shape | None" = None
+    keys: "Shape | None" = None
+
+    def parts(self) -> list["Shape"]:
+        return [*self.options, *self.fields.values(), *self.positions, *filter(None, [self.items])]
+
+    def members(self, value: Any) -> Iterator[tuple[Any, "Shape", Any]]:
+        """The key, the shape and the value of each member, for an object of the program or for its form in JSON."""
+        if self.options:
+            inner = value.root if is_root_model(self.kind) and isinstance(value, self.kind) else value
+            if inner is not None:
+                yield None, self._option_for(inner), inner
+        elif self.fields and isinstance(value, dict):
+            yield from ((name, self.fields[name], it) for name, it in value.items() if name in self.fields)
+        elif self.fields and self._is_class_of(value):
+            yield from ((name, shape, getattr(value, name, None)) for name, shape in self.fields.items())
+        elif self.positions and isinstance(value, list | tuple):
+            yield from zip(range(len(value)), self.positions, value, strict=False)
+        elif self.items and self.keys and isinstance(value, abc.Mapping):
+            yield from ((key, self.items, it) for key, it in value.items())
+        elif self.items and not self.keys and isinstance(value, COLLECTIONS):
+            yield from ((index, self.items, it) for index, it in enumerate(value))
+
+    def _is_class_of(self, value: Any) -> bool:
+        return self.kind in type(value).__mro__
+
+    def _option_for(self, value: Any) -> "Shape":
+        return self.options[0] if len(self.options) == 1 else max(self.options, key=lambda it: it._fit(value))
+
+    def _fit(self, value: Any) -> tuple[int, int]:
+        """Ranks the options of a union for a value."""
+        if self.kind is type(value) and not self.keys:
+            return 4, 0
+        if self.options:
+            return max(it._fit(value) for it in self.options)
+        if self.fields and isinstance(value, dict):
+            tags = [(name, it.hint) for name, it in self.fields.items() if it.kind is typing.Literal and name in value]
+            if all(isinstance(value[name], abc.Hashable) and value[name] in tag.__args__ for name, tag in tags):
+                differences = len(self.fields.keys() ^ value.keys())
+                return 1 if differences else 3, -differences
+        if self._is_class_of(value):
+            return 2, 0
+        return int(bool(self.positions or (self.items and not self.keys)) and isinstance(value, COLLECTIONS)), 0
+
+
+def shape_of(hint: Any, known: dict[int, Shape] | None = None) -> Shape:
+    """`known` has the shapes by the addresses of their annotations, which need not be hashable."""
+    known = {} if known is None else known
+    if id(hint) in known:
+        return known[id(hint)]
+    kind = typing.get_origin(hint) or hint
+    if kind is not hint and isinstance(kind, type) and _fields_of(kind):
+        # Each look at a generic class may make new objects of its annotations, so only the class ends a cycle.
+        return shape_of(kind, known)
+
+    shape = known[id(hint)] = Shape(hint, Any if kind is object else kind)
+    arguments = typing.get_args(hint)
+
+    def of(*hints: Any) -> list[Shape]:
+        return [shape_of(it, known) for it in hints]
+
+    if kind in (typing.Union, types.UnionType):
+        shape.options = of(*(it for it in arguments if it is not types.NoneType))
+    elif arguments and kind in _WRAPPERS:
+        shape.options = of(arguments[0])
+    elif not isinstance(kind, type):
+        # An alias, or a `NewType`.
+        inner = getattr(kind, "__value__", getattr(kind, "__supertype__", None))
+        shape.options = [] if inner is None else of(inner)
+    elif fields := _fields_of(kind):
+        parts = of(*fields.values())
+        if is_root_model(kind):
+            shape.options = parts
+        elif issubclass(kind, tuple):
+            shape.positions = parts
+        else:
+            shape.fields = dict(zip(fields, parts, strict=True))
+    elif issubclass(kind, abc.Mapping):
+        shape.keys, shape.items = of(*(*arguments, Any, Any)[:2])
+    elif kind is tuple and arguments and arguments[-1] is not ...:
+        shape.positions = of(*arguments)
+    elif kind in COLLECTIONS or kind in _ABSTRACT_COLLECTIONS:
+        [shape.items] = of((*arguments, Any)[0])
+    return shape
+
+
+def _fields_of(kind: Any) -> dict[str, Any]:
+    if is_model(kind):
+        # `BaseModel` itself is never complete.
+        if not kind.__pydantic_complete__ and is_model(kind.__base__):
+            kind.model_rebuild(raise_errors=False)
+        return {name: it.annotation for name, it in kind.model_fields.items() if not it.exclude}
+
+    if dataclasses.is_dataclass(kind):
+        names = [it.name for it in dataclasses.fields(kind)]
+    elif issubclass(kind, msgspec.Struct):
+        names = list(kind.__struct_fields__)
+    elif issubclass(kind, dict) and hasattr(kind, "__required_keys__"):
+        names = list(kind.__annotations__)
+    else:
+        names = getattr(kind, "_fields", []) if issubclass(kind, tuple) else []
+
+    try:
+        hints = typing.get_type_hints(kind, include_extras=True) if names else {}
+    except (NameError, TypeError):
+        return {}
+    return {name: hints.get(name, Any) for name in names}
+
+
+class Search:
+    """Finds the parts of values whose shapes are `wanted`. It visits nothing else, and is false if there are none."""
+
+    def __init__(self, root: Shape, wanted: Callable[[Shape], object], enters_models: bool = True):
+        self._root = root
+        holders: dict[Shape, list[Shape]] = {root: []}
+        pending = [root]
+        while pending:
+            shape = pending.pop()
+            for part in shape.parts() if enters_models or not is_model(shape.kind) else []:
+                if part not in holders:
+                    pending.append(part)
+                holders.setdefault(part, []).append(shape)
+
+        self._wanted = set(filter(wanted, holders))
+        self.above: set[Shape] = set()
+        """The shapes that have a wanted one inside."""
+        pending = list(self._wanted)
+        while pending:
+            new = set(holders[pending.pop()]) - self.above
+            self.above |= new
+            pending += new
+
+    def __bool__(self) -> bool:
+        return bool(self._wanted)
+
+    def find(self, value: Any, samples: bool = False) -> Iterator[tuple[Shape, Any]]:
+        """With `samples`, only the first item of each collection is searched, so that its length costs nothing."""
+        pending = [(self._root, value)]
+        while pending:
+            shape, value = pending.pop()
+            if shape in self._wanted:
+                yield shape, value
+            if shape not in self.above:
+                continue
+
+            for _, part, member in shape.members(value):
+                if part in self.above or part in self._wanted:
+                    pending.append((part, member))
+                if samples and shape.items:
+                    break
