@@ -1,12 +1,15 @@
 """What the manual says about torch. `sh xtask/scripts/python.sh models` runs these tests, and installs torch."""
 
+import os
 from collections.abc import Iterator
 
 import pydantic
 import pytest
 import torch
 from probe_rpc import Note, ProbeClient
-from support import PATIENCE, listen_address, start_server
+from support import PATIENCE, listen_address, start_script, start_server
+from test_manual import blocks
+from torch.distributed.fsdp import fully_shard
 
 import ucrpc
 from ucrpc import _dtypes
@@ -85,6 +88,71 @@ def test_a_tensor_lies_in_a_region(client):
     page = torch.from_dlpack(ucrpc.Region(1 << 20).empty((256, 256), "bfloat16"))
     echo(client, torch.ones_like(page), into={"x": page})
     assert page.all()
+
+
+def sharded():
+    """A slice of a weight of FSDP2."""
+    if not torch.distributed.is_initialized():
+        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+        torch.distributed.init_process_group("gloo", rank=0, world_size=1, store=torch.distributed.HashStore())
+    return fully_shard(torch.nn.Linear(4, 12)).state_dict()["weight"].cpu().chunk(3)[1]
+
+
+def freed():
+    """As FSDP leaves the parameters that it has gathered."""
+    whole = torch.ones(8)
+    part = whole[2:]
+    whole.untyped_storage().resize_(0)
+    return part
+
+
+@pytest.mark.parametrize("make", [sharded, freed])
+def test_a_tensor_without_storage_is_refused(client, make):
+    with pytest.raises(TypeError, match=r"full_tensor\(\)"):
+        echo(client, make())
+    with pytest.raises(TypeError, match=r"full_tensor\(\)"):
+        echo(client, torch.ones(4), into={"x": make()})
+
+
+_of_the_manual = {"__name__": __name__}
+exec(blocks("docs/python.md", "python,torch")[0], _of_the_manual)
+OptimizerState = _of_the_manual["OptimizerState"]
+
+
+class Run:
+    def __init__(self, seed):
+        torch.manual_seed(seed)
+        self.model = torch.nn.Sequential(torch.nn.Linear(8, 32), torch.nn.GELU(), torch.nn.Linear(32, 1))
+        self.optimizer = torch.optim.Adam(self.model.parameters(), lr=0.01 * seed)
+
+    def adopt(self, model: dict[str, torch.Tensor], optimizer: OptimizerState) -> None:
+        self.optimizer.load_state_dict(optimizer)
+
+    def train(self, x: torch.Tensor) -> dict[str, torch.Tensor]:
+        self.optimizer.zero_grad()
+        (self.model(x) - x.sum(1, keepdim=True)).square().mean().backward()
+        self.optimizer.step()
+        return self.model.state_dict()
+
+
+def test_a_training_run_moves_to_another_process():
+    source = """
+        import sys, torch_tensors, ucrpc
+        run = torch_tensors.Run(2)
+        service = ucrpc.Service.of(run, "test.Run", into={"adopt": lambda: {"model": run.model.state_dict()}})
+        with ucrpc.Server("auto://127.0.0.1:0", service) as server:
+            print(server.address)
+            sys.stdin.read()
+    """
+    stayed = Run(1)
+    for batch in torch.randn(5, 16, 8):
+        stayed.train(batch)
+
+    with start_script(source) as child:
+        moved = ucrpc.Channel(child.address, timeout=PATIENCE).proxy(Run, "test.Run")
+        moved.adopt(stayed.model.state_dict(), stayed.optimizer.state_dict())
+        for batch in torch.randn(5, 16, 8):
+            assert all(map(same, moved.train(batch).values(), stayed.train(batch).values()))
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,9 @@ Three rules hold everywhere:
 - A received array is private and writable, unless you ask for a read-only view.
 - No thread of the native library takes the GIL.
 
+The log lines of the native library go to the logger "ucrpc", at the level that it had when the last channel or server
+was made.
+
 Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 """
 

@@ -155,7 +155,8 @@ class AsyncStream(Received, AsyncIterator[T_co]):
 
     The call starts with `async with` or the first read. From then on, `metadata`, `arrays` and `views` are those of the
     response that opened the stream. A cancelled read leaves its message in the stream. Closing or dropping the stream
-    cancels the call. Outside `async with`, so does cancelling a task that is in an `async for` over it.
+    cancels the call. Outside `async with`, so does cancelling a task that is in an `async for` over it. Further
+    reads then raise `Cancelled`. A task that leaves its loop through `asyncio.timeout` can go on reading.
     """
 
     def __init__(self, start: Start, request: bytes | AsyncIterator[bytes], decode: Callable[[_native.Unread], T_co]):

@@ -107,7 +107,10 @@ def _wait_for(claim: _native.Claim, timeout: float | None) -> Steps[float | None
     try:
         yield claim.granted() if limit == math.inf else Timed(claim.granted(), limit)
     except TimeoutError:
-        error = DeadlineExceeded("another call has owned the memory of into until the deadline: use other arrays")
+        error = DeadlineExceeded(
+            "another call has owned the memory of into until the deadline: use other arrays, or if that call's handler "
+            "has started this thread, run it with contextvars.copy_context()"
+        )
         error.did_not_run = True
         raise error from None
     return None if timeout is None else max(timeout - (time.monotonic() - start), 0.0)

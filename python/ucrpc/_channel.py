@@ -26,6 +26,7 @@ class Stream(Received, Iterator[T_co]):
     """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
 
     Closing or dropping it cancels the call. `metadata`, `arrays` and `views` are those of the response that opened it.
+    A closed stream has no more items, and a failed one raises at each read. In a forked child, it raises `Unavailable`.
     """
 
     def __init__(
@@ -99,7 +100,10 @@ class Channel(Caller):
     """Carries blocking calls to a server, to a list of its replicas, or to a cluster such as "dns://store:8000".
 
     The first call connects it, and it reconnects by itself, also in a forked child. Any thread may use it. Ctrl-C
-    cancels a call. `ChannelOptions` describes the keyword arguments.
+    cancels a call. Wrong arguments raise `TypeError` or `ValueError`. `ChannelOptions` describes the keyword arguments.
+
+    A pickle of it has its settings, including `credentials` and the paths of `tls`. Under gevent, a call blocks the
+    other greenlets of its thread, so use gevent's thread pool there, instead of `ucrpc.future`.
     """
 
     def call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Reply[bytes]:
@@ -176,7 +180,7 @@ class Channel(Caller):
     def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
         """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
 
-        All its methods block, and `ucrpc.future` starts one without waiting.
+        It takes the options of `bind`. All its methods block, and `ucrpc.future` starts one without waiting.
         """
         return cast(T, Proxy(self.bind, interface, name, options))
 

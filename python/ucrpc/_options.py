@@ -21,10 +21,13 @@ _DIRECT_FROM = 64 << 10
 
 
 class ChannelOptions(TypedDict, total=False):
-    """The keyword arguments of channels and of generated clients. Times are in seconds. `docs/python.md` lists them."""
+    """The keyword arguments of channels and of generated clients. Times are in seconds."""
 
     timeout: float | None
-    """Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5."""
+    """Limits calls that have no timeout of their own, and the wait until a stream is open.
+
+    Default: 5. `None` is no limit.
+    """
     tls: Tls | None
     """Connects with TLS, and never without."""
     credentials: bytes | None
@@ -40,7 +43,12 @@ class ChannelOptions(TypedDict, total=False):
     wait_for_ready: bool
     """Calls wait until their deadline while the server cannot be reached. By default they fail at once."""
     max_message: int
-    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass 2 GiB."""
+    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass 2 GiB.
+
+    A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails with
+    `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for metadata.
+    A value above 1 GiB raises the receive quota of this channel or server to 8 GiB, as `docs/limits.md` defines it.
+    """
 
 
 @dataclasses.dataclass(frozen=True)
@@ -68,7 +76,11 @@ class StreamOptions(TypedDict, total=False):
     metadata: Mapping[str, str] | None
     """What the handler gets as `Context.metadata`."""
     send: Mapping[str, ArrayLike] | None
-    """What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised."""
+    """What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
+
+    Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
+    message may take 8 MiB. Above 32 KiB, both sides must be newer than 0.1.1.
+    """
     key: str | bytes | None
     """With consistent hashing, calls with the same key go to the same server."""
     repeatable: bool | None
@@ -79,9 +91,16 @@ class CallOptions(StreamOptions, total=False):
     """The keyword arguments of a call that returns one message."""
 
     into: Mapping[str, ArrayLike] | None
-    """Receives the response's arrays with these names, whose dtypes and shapes must match.
+    """Receives the response's arrays with these names, whose dtypes and shapes must match, or it raises `ValueError`.
 
     Do not use the arrays until the call has returned or raised. After an exception, their content is arbitrary.
+
+    If another call of this process receives into any of these bytes, this one waits within its deadline before it is
+    sent. A handler's calls do not wait for the handler's own `into`, if they have its context variables. Its tasks do,
+    and another thread needs `contextvars.copy_context`.
+
+    A server that stores arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into`
+    of one array, whose dtype and shape nothing can check.
     """
 
 

@@ -30,7 +30,8 @@ class Server:
     """Serves on background threads from now on, until it is closed or the program ends.
 
     `address` may be a listening TCP socket, which stays open and becomes non-blocking, or a list of either kind.
-    If there are `async def` handlers, the server runs an event loop for them.
+    A socket serves `auto://`. If there are `async def` handlers, the server runs an event loop for them.
+    Each call has its own context variables. Under gevent, handlers run on threads of the operating system.
     `ServerOptions` describes the keyword arguments.
     """
 

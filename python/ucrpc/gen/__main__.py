@@ -1,4 +1,8 @@
-"""Generates one typed Python module from `.proto` files, without protoc."""
+"""Generates one typed Python module from `.proto` files, without protoc.
+
+The module also has the messages of the files' imports, and shares its classes with protoc's `NAME_pb2`, in either order
+of import. Type checkers need the package types-protobuf, and a file with an `edition` needs grpcio-tools.
+"""
 
 import argparse
 import re
