@@ -7,8 +7,11 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
+
+from ucrpc import _binding, _native, _served_pieces
 
 HERE = Path(__file__).parent
 
@@ -37,10 +40,19 @@ def transport(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(params=["whole", "in pieces"])
 def size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Both sides of the threshold, for the typed calls with arrays that this process makes."""
-    if request.param == "in pieces":
-        monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
-        monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_ARRAYS", 0)
+    """Both sides of the threshold, for all calls of this process that could travel in pieces."""
+    if request.param == "whole":
+        return
+    bind = _binding.Binding.__init__
+
+    def bind_in_pieces(self: _binding.Binding, *arguments: Any, **options: Any) -> None:
+        bind(self, *arguments, **options)
+        self._pieces_from, self._may_get_huge, self._is_bare = 0, True, False
+
+    monkeypatch.setattr(_binding.Binding, "__init__", bind_in_pieces)
+    monkeypatch.setattr(_binding, "_MAX_WHOLE_ARRAYS", 0)
+    monkeypatch.setattr(_native, "pack", lambda arrays: None)
+    monkeypatch.setattr(_served_pieces.Pieces, "serves", lambda self, offer: offer is not _served_pieces.Offer.NEVER)
 
 
 @pytest.fixture

@@ -48,6 +48,7 @@ def collecting(function: Any) -> Any:
     return wrapper
 
 
+@pytest.mark.usefixtures("size")
 def test_a_decorator_keeps_the_kind_of_a_handler_unless_it_consumes_the_result() -> None:
     async def coroutine() -> list[int]:
         return [1]
@@ -75,6 +76,7 @@ def test_a_decorator_keeps_the_kind_of_a_handler_unless_it_consumes_the_result()
         assert client.echo(Note(number=1)).message.number == 1
 
 
+@pytest.mark.usefixtures("size")
 @pytest.mark.parametrize("workers", [0, 1])
 def test_a_context_variable_ends_with_its_call(workers: int) -> None:
     tenant = contextvars.ContextVar("tenant", default="nobody")

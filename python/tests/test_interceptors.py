@@ -118,6 +118,18 @@ def test_what_handlers_and_interceptors_can_do(kind: type[Plain], workers: int, 
         assert list(remote.count(X)) == ["ada"]
 
 
+def test_an_interceptor_sees_the_arrays_first_only_if_they_travel_whole(request: pytest.FixtureRequest) -> None:
+    seen: list[bool] = []
+
+    def look(method: str, cx: ucrpc.Context) -> Any:
+        seen.append("x" in cx.arrays)
+        return contextlib.nullcontext()
+
+    with served(Plain(), 0, look) as (_, remote):
+        remote.describe(X)
+    assert seen == [request.node.callspec.params["size"] == "whole"]
+
+
 @pytest.mark.parametrize(("kind", "workers"), [(Plain, 2), (Async, 0)])
 def test_a_call_that_waits_for_an_async_lock_ends_with_its_caller(kind: type[Plain], workers: int) -> None:
     target = kind()

@@ -93,6 +93,7 @@ def test_streams_by_name(channel: ucrpc.Channel, address: str) -> None:
     assert list(channel.stream(f"{NAME}/words")(text="a")) == asyncio.run(main()) == [[0, "a"]]
 
 
+@pytest.mark.usefixtures("size")
 def test_futures_are_in_flight_together(channel: ucrpc.Channel) -> None:
     engine = channel.proxy(Interface, NAME)
     futures = [ucrpc.future(engine.meet, np.array([number])) for number in range(CALLERS - 1)]
@@ -125,6 +126,7 @@ def test_futures_survive_a_fork_and_do_not_delay_the_exit(address: str) -> None:
     run_script(source, address)
 
 
+@pytest.mark.usefixtures("size")
 def test_detached_work_has_no_deadline(channel: ucrpc.Channel, address: str) -> None:
     assert channel.bind(f"{NAME}/relay")(address=address) == [False, False, True, True]
 

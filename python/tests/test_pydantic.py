@@ -362,7 +362,7 @@ ZONE = zoneinfo.ZoneInfo.from_file(io.BytesIO(b"TZif" + bytes(32) + b"\0\0\0\1\0
     [
         (dict[str, Any], {"0": {"1": 1}}, {"state": [{0: 1}]}, {"state": [{"0": 1}]}, "integer keys"),
         (dict, {"0": 1}, {0: 1}, {"0": 1}, "integer keys"),
-        (list[Older], [Older()], [Newer(seed=7)], [Older()], "field 'seed', which Older"),
+        (list[Older], [Older()], [Older(), Newer(seed=7)], [Older(), Older()], "field 'seed', which Older"),
         (Pause, Pause(request="a"), {"request": "a", "seed": 7}, Pause(request="a"), "field 'seed', which Pause"),
         (Settings, Settings(bias=np.ones(())), Settings(bias=np.ones(()), tenant="a"), None, "excluded field 'tenant'"),
         (datetime.datetime, NOON, NOON.replace(tzinfo=ZONE), NOON, "fixed offset"),

@@ -5,6 +5,7 @@ msgspec's own description ends at pydantic's models, and drops the metadata of o
 
 import collections
 import dataclasses
+import itertools
 import sys
 import types
 import typing
@@ -13,6 +14,9 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
+
+# The items of a collection are mostly alike, so a warning needs to look only at so many.
+_SAMPLES = 32
 
 COLLECTIONS = (list, tuple, set, frozenset, collections.deque)
 _ABSTRACT_COLLECTIONS = (abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet, abc.Collection)
@@ -175,7 +179,7 @@ class Search:
         return bool(self._wanted)
 
     def find(self, value: Any, samples: bool = False) -> Iterator[tuple[Shape, Any]]:
-        """With `samples`, only the first item of each collection is searched, so that its length costs nothing."""
+        """With `samples`, only the first items of each collection are searched, so that its length costs nothing."""
         pending = [(self._root, value)]
         while pending:
             shape, value = pending.pop()
@@ -184,8 +188,7 @@ class Search:
             if shape not in self.above:
                 continue
 
-            for _, part, member in shape.members(value):
+            limit = _SAMPLES if samples and shape.items else None
+            for _, part, member in itertools.islice(shape.members(value), limit):
                 if part in self.above or part in self._wanted:
                     pending.append((part, member))
-                if samples and shape.items:
-                    break
