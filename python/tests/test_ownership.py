@@ -16,8 +16,9 @@ from test_cancellation import eventually
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _native, _pieces
+from ucrpc import _native, _pieces, _values
 from ucrpc._dtypes import Array
+from ucrpc._reactor import finish
 
 SEEDS = range(30 if os.environ.get("UCRPC_LONG") else 1)
 NAME = "test.Engine"
@@ -77,19 +78,40 @@ class AsyncEngine(AsyncReader):
 SERVERS = {"plain": (Engine, 0), "workers": (Engine, 4), "mixed": (AsyncReader, 4), "async": (AsyncEngine, 0)}
 
 
+async def break_off(channel: Any, step: int) -> None:
+    """A load that ends in the middle of its arrays, however long it has waited."""
+    message, arrays = _values.encode({"step": step, "state": model(step)})
+    head = b"%b\n%b\n" % (message, _native.describe(arrays).encode())
+    sender, pieces = _native.pipe()
+    await finish(sender.send([head, *list(arrays.values())[:3]]))
+    sender.finish()
+
+    with pytest.raises(ucrpc.InvalidArgument, match="ends before"):
+        replies, _ = await finish(channel._native.open(f"{NAME}/load:pieces", pieces, None, None))
+        await finish(replies.ready())
+        replies.pop()
+
+
+async def read(remote: Any) -> None:
+    with contextlib.suppress(ucrpc.Unavailable):
+        step, state = await remote.read()
+        assert steps_in(state) == {step}
+
+
 async def act(chance: random.Random, channel: Any, step: int, reads: bool) -> None:
-    """One drawn call, which may not fit, time out or be cancelled."""
+    """One drawn call, which may not fit, break off, time out or be cancelled."""
     await asyncio.sleep(chance.random() * 0.02)
     remote = channel.proxy(Engine, NAME, timeout=chance.choice([PATIENCE, PATIENCE, chance.random() * 0.03]))
-    is_read = reads and chance.random() < 0.4
-    dtype = chance.choice(["int32"] * 7 + ["int64"])
-    call = asyncio.ensure_future(remote.read() if is_read else remote.load(step, model(step, dtype)))
+    calls = [lambda: remote.load(step, model(step))] * 4
+    calls += [lambda: remote.load(step, model(step, "int64")), lambda: break_off(channel, step)]
+    call = asyncio.ensure_future(chance.choice(calls + [lambda: read(remote)] * reads)())
     if chance.random() < 0.3:
         asyncio.get_running_loop().call_later(chance.random() * 0.03, call.cancel)
 
-    with contextlib.suppress(asyncio.CancelledError, ucrpc.DeadlineExceeded, ucrpc.Unavailable, ucrpc.InvalidArgument):
-        result = await call
-        assert not is_read or steps_in(result[1]) == {result[0]}
+    with contextlib.suppress(asyncio.CancelledError, ucrpc.DeadlineExceeded, ucrpc.InvalidArgument):
+        await call
+    if reads:
+        await read(channel.proxy(Engine, NAME))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -107,15 +129,11 @@ def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
     async def main(address: str) -> None:
         channels = [ucrpc.AsyncChannel(address, timeout=PATIENCE) for _ in range(3)]
         remote = channels[0].proxy(AsyncEngine, NAME)
-        for first in range(10, 70, 10):
+        for first in range(10, 40, 10):
             chances = {step: random.Random(f"{seed} {step}") for step in range(first, first + 8)}
             await asyncio.gather(*(act(it, it.choice(channels), step, is_guarded) for step, it in chances.items()))
 
             await remote.load(first + 9, model(first + 9))
-            if is_guarded:
-                with contextlib.suppress(ucrpc.Unavailable):
-                    step, state = await remote.read()
-                    assert steps_in(state) == {step}
 
     interceptors = [engine._guard] if is_guarded else []
     address = listen_address(["tcp", "shm"][seed % 2])

@@ -26,10 +26,11 @@ _LOOK_AGAIN = 0.05
 
 
 def check_alive(request: _native.Request) -> None:
+    if not request.is_cancelled:
+        return
     if request.time_left == 0:
         raise DeadlineExceeded("the deadline has passed before the arrays were received")
-    if request.is_cancelled:
-        raise Cancelled("the caller has given up before the arrays were received")
+    raise Cancelled("the caller has given up before the arrays were received")
 
 
 class Runner(abc.ABC):
