@@ -147,16 +147,18 @@ def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
 def test_the_manuals_engine_keeps_serving_after_a_load_that_does_not_fit(kind: str) -> None:
     make, workers = SERVERS[kind]
     engine = make()
-    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}})
+    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}}, exact_into=True)
     with ucrpc.Server(listen_address("tcp"), service, workers=workers, interceptors=[engine._guard]) as server:
         remote = ucrpc.Channel(server.address, timeout=PATIENCE).proxy(Engine, NAME)
         remote.load(1, model(1))
         with pytest.raises(ucrpc.InvalidArgument, match="int64"):
             remote.load(2, model(2, "int64"))
-        assert remote.read()[0] == 1
-
-        with pytest.raises(ucrpc.InvalidArgument, match="further"):
+        with pytest.raises(ucrpc.InvalidArgument, match="no place for 1 of the arrays in 'state'"):
             remote.load(3, model(3) | {"bias": np.ones(1)})
+        step, state = remote.read()
+        assert steps_in(state) == {step} == {1}
+
+        asyncio.run(break_off(ucrpc.AsyncChannel(server.address, timeout=PATIENCE), 4))
         with pytest.raises(ucrpc.Unavailable):
             remote.read()
 

@@ -335,6 +335,20 @@ def test_a_result_may_be_any_model_for_a_caller_by_name() -> None:
         assert remote.channel.bind("test.Models/give")() == {"request": "a"}
 
 
+def test_what_cannot_travel_names_the_remedy() -> None:
+    class Login(BaseModel):
+        roles: Annotated[list[str], pydantic.BeforeValidator(lambda it: it.split())]
+        token: pydantic.SecretStr | None = None
+
+    with Remote(Login) as remote:
+        with pytest.raises(ucrpc.Internal, match="AttributeError: it must also accept"):
+            remote.echo(Login.model_validate({"roles": "a b"}))
+        with pytest.raises(TypeError, match="get_secret_value"):
+            remote.echo(Login.model_validate({"roles": "a b", "token": "t"}))
+    with pytest.raises(TypeError, match="a field of another model"):
+        Remote(Cat | Dog)
+
+
 def test_a_dataclass_of_pydantic_gets_its_defaults() -> None:
     with Remote(Sized) as remote:
         assert remote.echo({}) == Sized(1)
@@ -348,6 +362,14 @@ class Older:
 @dataclasses.dataclass
 class Newer(Older):
     seed: int = 0
+
+
+class Timed(Pause):
+    seconds: int = 1
+
+
+class Order(BaseModel):
+    action: Pause | Abort
 
 
 NOON = datetime.datetime(2020, 1, 2, 12, tzinfo=datetime.UTC)
@@ -365,6 +387,8 @@ ZONE = zoneinfo.ZoneInfo.from_file(io.BytesIO(b"TZif" + bytes(32) + b"\0\0\0\1\0
         (list[Older], [Older()], [Older(), Newer(seed=7)], [Older(), Older()], "field 'seed', which Older"),
         (Pause, Pause(request="a"), {"request": "a", "seed": 7}, Pause(request="a"), "field 'seed', which Pause"),
         (Settings, Settings(bias=np.ones(())), Settings(bias=np.ones(()), tenant="a"), None, "excluded field 'tenant'"),
+        (Order, Order(action=Pause(request="a")), Order(action=Timed(request="a")), None, "Timed in place of Pause"),
+        (Pause, Pause(request="a"), Timed(request="a"), None, "field 'seconds', which Pause"),
         (datetime.datetime, NOON, NOON.replace(tzinfo=ZONE), NOON, "fixed offset"),
     ],
 )

@@ -17,8 +17,9 @@ from . import _json, _native, _unset, _values
 from ._audit import Audit
 from ._decorators import is_generator
 from ._dtypes import Array
-from ._errors import InvalidArgument, bad_response
+from ._errors import Internal, InvalidArgument, RpcError, bad_response
 from ._layout import Malformed
+from ._logging import log
 from ._shapes import is_model
 from ._unset import NOTHING, Unset
 from ._values import Converter, is_tensor, scalar_type
@@ -185,6 +186,14 @@ class TypedSignature(Signature):
                     slot.audit.received(plain, arguments[name])
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
+            except Exception as error:
+                if isinstance(error, RpcError) or not slot.has_models:
+                    raise
+                log.exception("a validator of %s has raised", slot.what)
+                raise Internal(
+                    f"a validator of the argument {name!r} has raised {type(error).__name__}: "
+                    "it must also accept the value that it has made, in JSON's form"
+                ) from None
 
 
 class _Slot(Converter):

@@ -42,10 +42,13 @@ class Audit:
         # Each is dropped after its warning.
         self._untyped = Search(root, lambda it: Any in (it.kind, it.keys and it.keys.kind)) or None
         self._excluding = Search(root, lambda it: is_model(it.kind) and _excluded(it.kind)) or None
+        self._outermost = Search(root, lambda it: is_model(it.kind), False)
+        has_inner = any(is_model(it.kind) for it in Search(root, lambda it: is_model(it.kind)).above)
+        self._nesting = Search(root, lambda it: is_model(it.kind)) if has_inner else None
         self._times = Search(root, lambda it: it.kind is datetime.datetime) or None
         self._records = Search(root, lambda it: it.fields and _ignores_unknown(it.kind)) or None
 
-        self.watches_sending = bool(self._models or self._untyped or self._excluding or self._times)
+        self.watches_sending = bool(self._models or self._untyped or self._excluding or self._nesting or self._times)
         self.watches_receiving = bool(self._constrained or self._records)
 
     def sending(self, value: Any, message: bytes) -> None:
@@ -66,10 +69,25 @@ class Audit:
                 self._warn(f"has the excluded field {min(names)!r} of {shape.kind.__name__}, which does not travel")
                 break
 
+        if self._nesting and (inner := self._inner_subclass(self._nesting, value)):
+            self._nesting = None
+            self._warn(f"has a {inner}, whose further fields do not travel: annotate that class")
+
         times = self._times.find(value, samples=True) if self._times else ()
         if any(isinstance(getattr(it, "tzinfo", None), zoneinfo.ZoneInfo) for _, it in times):
             self._times = None
             self._warn("has a time zone, which arrives as a fixed offset: send its key too")
+
+    def _inner_subclass(self, models: Search, value: Any) -> str | None:
+        """pydantic dumps a model inside another as its annotated class, so the receiver never sees the other fields."""
+        for shape, model in models.find(value, samples=True):
+            kind = type(model)
+            if kind is shape.kind or not isinstance(model, shape.kind):
+                continue
+            has_more = kind.model_fields.keys() - shape.kind.model_fields.keys()
+            if has_more and not any(it is model for _, it in self._outermost.find(value, samples=True)):
+                return f"{kind.__name__} in place of {shape.kind.__name__}"
+        return None
 
     def received(self, plain: Any, value: Any) -> None:
         """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint."""

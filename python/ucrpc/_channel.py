@@ -169,7 +169,7 @@ class Channel(Caller):
         """Returns a function that calls a method of a `Service` on the server, with these options.
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
-        A method of a proxy keeps the proxy's other options.
+        A method of a proxy keeps the proxy's other options. The function returns only the result, without metadata.
         """
         return self._bind(Binding(self, method, options))
 

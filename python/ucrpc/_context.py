@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from . import _arrays, _layout, _metadata, _native
 from ._arrays import ArrayLike
 from ._dtypes import Array
-from ._errors import bad_request, bad_response
+from ._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
 from ._options import with_description
 from ._reactor import finish
 from ._received import Contents, Received
@@ -186,6 +186,14 @@ class Context(Received):
     def identity(self) -> str | None:
         """What the server's authenticator has returned for the caller. `None` without an authenticator."""
         return self._request.identity
+
+
+def check_alive(request: _native.Request) -> None:
+    if not request.is_cancelled:
+        return
+    if request.time_left == 0:
+        raise DeadlineExceeded("the deadline has passed before the handler could run")
+    raise Cancelled("the caller has given up before the handler could run")
 
 
 def _may_lend(array: Array) -> bool:

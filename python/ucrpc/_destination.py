@@ -6,11 +6,11 @@ from typing import Any, TypeAlias
 
 from . import _json, _native, _steps
 from ._arguments import Signature
-from ._context import Context
+from ._context import Context, check_alive
 from ._errors import InvalidArgument, bad_request
 from ._layout import Malformed
 from ._pieces import Incoming
-from ._runners import Runner, check_alive
+from ._runners import Runner
 from ._steps import Steps
 from ._targets import to_targets
 
@@ -18,7 +18,7 @@ Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, An
 
 
 class Destination:
-    def __init__(self, choose: Chooser, method: Callable[..., Any], signature: Signature):
+    def __init__(self, choose: Chooser, method: Callable[..., Any], signature: Signature, is_exact: bool):
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
 
@@ -30,6 +30,7 @@ class Destination:
 
         self._choose = choose
         self._signature = signature
+        self._is_exact = is_exact
         self._defaults = {it.name: known[it.name].default for it in wanted if it.name in known}
 
     async def receive_whole(self, cx: Context, runner: Runner) -> None:
@@ -46,7 +47,7 @@ class Destination:
         self, request: Incoming, cx: Context, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
     ) -> None:
         """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
-        arguments = await run(self._read_arguments(request))
+        arguments, references = await run(self._read_arguments(request))
 
         # The call may have waited in an interceptor, and `into` may take an engine out of service.
         check_alive(cx._request)
@@ -62,14 +63,17 @@ class Destination:
         except ValueError as error:
             raise InvalidArgument(f"the server's {error}") from None
 
+        if self._is_exact:
+            _refuse_others(request, {name: it for name, it in references.items() if name in chosen})
+
         if targets:
             cx._claim = _native.Claim(list(targets.values()), None)
             cx._until_end().callback(cx._claim.release)
             await runner.acquire(cx._claim, cx._request)
             cx._has_written = True
 
-    def _read_arguments(self, request: Incoming) -> Steps[dict[str, Any]]:
-        """Those that `into` takes, and those without arrays."""
+    def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
+        """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
         parsed = _json.parse(request.message)
         self._signature.check_names(parsed)
         references = {name: _json.names_in(value) for name, value in parsed.items()}
@@ -79,7 +83,13 @@ class Destination:
         values = _json.resolve([parsed[name] for name in early], request.arrays, self._signature.max_repeated)
         arguments = dict(zip(early, values, strict=True))
         self._signature.apply_annotations(arguments, request.message)
-        return arguments
+        return arguments, references
+
+
+def _refuse_others(request: Incoming, references: dict[str, set[str]]) -> None:
+    for name, arrays in references.items():
+        if others := arrays - request.placed():
+            raise InvalidArgument(f"the server's into has no place for {len(others)} of the arrays in {name!r}")
 
 
 async def _at_once(steps: Steps[Any]) -> Any:

@@ -21,34 +21,42 @@ _DIRECT_FROM = 64 << 10
 
 
 class ChannelOptions(TypedDict, total=False):
-    """The keyword arguments of channels and of generated clients. Times are in seconds."""
+    """The keyword arguments of channels and of generated clients. Times are in seconds.
+
+    `timeout`: Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5. `None`
+      is no limit.
+
+    `tls`: Connects with TLS, and never without.
+
+    `credentials`: What a server with an authenticator gets on each new connection.
+
+    `balance`: How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses.
+
+    `attempts`: Attempts in total, including the first. Default: 4.
+
+    `retry`: By default, only calls that cannot have run are repeated. "retryable" repeats them after every
+      `Unavailable`.
+
+    `hedge`: Sends a second request for a repeatable call if there is no answer after this time.
+
+    `wait_for_ready`: Calls wait until their deadline while the server cannot be reached. By default they fail at once.
+
+    `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass
+      2 GiB. A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails
+      with `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for
+      metadata. A value above 1 GiB raises the receive quota of this channel or server to 8 GiB, as `docs/limits.md`
+      defines it.
+    """
 
     timeout: float | None
-    """Limits calls that have no timeout of their own, and the wait until a stream is open.
-
-    Default: 5. `None` is no limit.
-    """
     tls: Tls | None
-    """Connects with TLS, and never without."""
     credentials: bytes | None
-    """What a server with an authenticator gets on each new connection."""
     balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
-    """How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses."""
     attempts: int
-    """Attempts in total, including the first. Default: 4."""
     retry: Literal["not_started", "retryable"]
-    """By default, only calls that cannot have run are repeated. "retryable" repeats them after every `Unavailable`."""
     hedge: float | None
-    """Sends a second request for a repeatable call if there is no answer after this time."""
     wait_for_ready: bool
-    """Calls wait until their deadline while the server cannot be reached. By default they fail at once."""
     max_message: int
-    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass 2 GiB.
-
-    A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails with
-    `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for metadata.
-    A value above 1 GiB raises the receive quota of this channel or server to 8 GiB, as `docs/limits.md` defines it.
-    """
 
 
 @dataclasses.dataclass(frozen=True)
@@ -66,42 +74,42 @@ class ChannelSettings:
 
 
 class StreamOptions(TypedDict, total=False):
-    """The keyword arguments of a call that returns a stream."""
+    """The keyword arguments of a call that returns a stream.
+
+    `timeout`: Seconds until the call fails, including connecting, retries and the whole stream. `None` leaves it to the
+      channel, and `math.inf` lifts the channel's limit.
+
+    `metadata`: What the handler gets as `Context.metadata`.
+
+    `send`: What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
+      Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
+      message may take 8 MiB. Above 32 KiB, both sides must be newer than 0.1.1.
+
+    `key`: With consistent hashing, calls with the same key go to the same server.
+
+    `repeatable`: The handler may run twice, so the call may be hedged, and repeated after a broken connection.
+    """
 
     timeout: float | None
-    """Seconds until the call fails, including connecting, retries and the whole stream.
-
-    `None` leaves it to the channel, and `math.inf` lifts the channel's limit.
-    """
     metadata: Mapping[str, str] | None
-    """What the handler gets as `Context.metadata`."""
     send: Mapping[str, ArrayLike] | None
-    """What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
-
-    Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
-    message may take 8 MiB. Above 32 KiB, both sides must be newer than 0.1.1.
-    """
     key: str | bytes | None
-    """With consistent hashing, calls with the same key go to the same server."""
     repeatable: bool | None
-    """The handler may run twice, so the call may be hedged, and repeated after a broken connection."""
 
 
 class CallOptions(StreamOptions, total=False):
-    """The keyword arguments of a call that returns one message."""
+    """The keyword arguments of a call that returns one message. It also takes those of `StreamOptions`.
+
+    `into`: Receives the response's arrays with these names, whose dtypes and shapes must match, or it raises
+      `ValueError`. Do not use the arrays until the call has returned or raised. After an exception, their content is
+      arbitrary. If another call of this process receives into any of these bytes, this one waits within its deadline
+      before it is sent. A handler's calls do not wait for the handler's own `into`, if they have its context variables.
+      Its tasks do, and another thread needs `contextvars.copy_context`. A server that stores arrays must also keep the
+      metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose dtype and shape nothing can
+      check.
+    """
 
     into: Mapping[str, ArrayLike] | None
-    """Receives the response's arrays with these names, whose dtypes and shapes must match, or it raises `ValueError`.
-
-    Do not use the arrays until the call has returned or raised. After an exception, their content is arbitrary.
-
-    If another call of this process receives into any of these bytes, this one waits within its deadline before it is
-    sent. A handler's calls do not wait for the handler's own `into`, if they have its context variables. Its tasks do,
-    and another thread needs `contextvars.copy_context`.
-
-    A server that stores arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into`
-    of one array, whose dtype and shape nothing can check.
-    """
 
 
 def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:

@@ -122,6 +122,9 @@ class Incoming:
         for path, name in _targets.match(into, self._forms, self.message, what).items():
             self._targets[name].append(into[path])
 
+    def placed(self) -> Set[str]:
+        return self._targets.keys()
+
     def read_until(self, needed: Set[str]) -> Steps[None]:
         """Reads these arrays, and all before them."""
         names = list(self._forms)[len(self.arrays) :]

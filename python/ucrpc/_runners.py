@@ -12,7 +12,8 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
 from . import _native, _steps
-from ._errors import Cancelled, DeadlineExceeded, RpcError
+from ._context import check_alive
+from ._errors import DeadlineExceeded, RpcError
 from ._reactor import finish
 from ._steps import Step, Steps, Timed
 from ._visit import Visit
@@ -23,14 +24,6 @@ T = TypeVar("T")
 _STALL = 30.0
 # Nothing interrupts a thread when its call ends, so one that waits looks at the call after so many seconds.
 _LOOK_AGAIN = 0.05
-
-
-def check_alive(request: _native.Request) -> None:
-    if not request.is_cancelled:
-        return
-    if request.time_left == 0:
-        raise DeadlineExceeded("the deadline has passed before the arrays were received")
-    raise Cancelled("the caller has given up before the arrays were received")
 
 
 class Runner(abc.ABC):

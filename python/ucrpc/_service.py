@@ -43,8 +43,8 @@ class Method(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)
 
-    def _handler(self, into: Chooser | None) -> Handler:
-        destination = None if into is None else Destination(into, self._function, self._signature)
+    def _handler(self, into: Chooser | None, is_exact: bool) -> Handler:
+        destination = None if into is None else Destination(into, self._function, self._signature, is_exact)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
             return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
@@ -104,6 +104,7 @@ class Service(Servable):
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
     - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. A
       call by name has no annotation for that. Private attributes do not travel, and a `SecretStr` raises `TypeError`.
+    - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
 
@@ -121,12 +122,18 @@ class Service(Servable):
 
     @classmethod
     def of(
-        cls, target: object, name: str, *, interface: type | None = None, into: Mapping[str, Chooser] | None = None
+        cls,
+        target: object,
+        name: str,
+        *,
+        interface: type | None = None,
+        into: Mapping[str, Chooser] | None = None,
+        exact_into: bool = False,
     ) -> Self:
         """A typed service with all public methods of an object, or only with those that the class `interface` has.
 
-        `into` maps names of methods to functions, as `Service.method` takes them. The object's default arguments apply,
-        and the log has a warning for each that differs from the interface's.
+        `into` maps names of methods to functions, as `Service.method` takes them, and `exact_into` holds for all.
+        The object's default arguments apply, and the log has a warning for each that differs from the interface's.
         """
         if isinstance(target, type):
             raise TypeError(f"a service needs an instance of {target.__name__}, not the class")
@@ -138,16 +145,24 @@ class Service(Servable):
 
         service = cls(name, typed=True)
         for member in members:
-            service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handler(into.get(member)))
+            service._add(
+                Method(f"{name}/{member}", getattr(target, member), typed=True)._handler(into.get(member), exact_into)
+            )
             if interface is not None:
                 _compare_defaults(getattr(interface, member), getattr(target, member), f"{name}/{member}")
         return service
 
     @overload
-    def method(self, function: Callable[P, R], /, *, into: Chooser | None = None) -> Method[P, R]: ...
+    def method(
+        self, function: Callable[P, R], /, *, into: Chooser | None = None, exact_into: bool = False
+    ) -> Method[P, R]: ...
     @overload
-    def method(self, /, *, into: Chooser | None = None) -> Callable[[Callable[P, R]], Method[P, R]]: ...
-    def method(self, function: Callable[..., Any] | None = None, /, *, into: Chooser | None = None) -> Any:
+    def method(
+        self, /, *, into: Chooser | None = None, exact_into: bool = False
+    ) -> Callable[[Callable[P, R]], Method[P, R]]: ...
+    def method(
+        self, function: Callable[..., Any] | None = None, /, *, into: Chooser | None = None, exact_into: bool = False
+    ) -> Any:
         """Adds a function whose arguments and result travel as JSON, with arrays and `bytes` anywhere inside.
 
         It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
@@ -159,9 +174,9 @@ class Service(Servable):
         `into` chooses the memory for the arrays of each call, and may be `async def`. It takes any of the function's
         parameters, and returns a dictionary from names of parameters to arrays, nested as the arguments are.
 
-        - Arrays that it does not name get new memory. If one that it names is missing, or has another dtype or shape,
-          the call fails before anything is written. A call that fails later may leave them partly written, which
-          `Context.has_written` shows.
+        - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
+          written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
+          parameter that it names. A later failure may leave the arrays partly written, as `Context.has_written` shows.
         - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
           other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
@@ -183,10 +198,10 @@ class Service(Servable):
           is more.
         """
         if function is None:
-            return functools.partial(self.method, into=into)
+            return functools.partial(self.method, into=into, exact_into=exact_into)
 
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handler(into))
+        self._add(method._handler(into, exact_into))
         self._misleading += [f"{name!r} of {function.__name__}" for name in method._signature.misleading]
         return method
 

@@ -33,42 +33,47 @@ Endpoints: TypeAlias = str | socket.socket | Sequence[str | socket.socket]
 
 
 class ServerOptions(TypedDict, total=False):
-    """The keyword arguments of servers."""
+    """The keyword arguments of servers.
+
+    `workers`: How many threads run plain handlers at the same time, while others serve the connections. Default: 0. One
+      thread then reads the requests and runs their handlers in order, which is quickest for short ones. Beside an event
+      loop, plain handlers always get at least one worker.
+
+    `tls`: Serves over TLS. Clients on this host still move to shared memory.
+
+    `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call.
+      `ChannelOptions` has the errors.
+
+    `max_concurrency`: Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`.
+      Default: 131,072.
+
+    `authenticator`: Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler
+      would. It runs once for each connection, and for each call of gRPC. After 10 s without a name, the client is
+      refused.
+
+    `interceptors`: Each gets the method's name and the context, and returns a context manager that encloses the
+      handler. The first is outermost. They may refuse the call or replace its exception, but cannot suppress that. A
+      plain one runs on the handler's thread or loop, so it must not block if that is a loop. An async one runs on the
+      server's loop, or on one that it starts for that, and the thread of a plain handler waits for it. Before the
+      handler, `Context.arrays` is empty in a call that travels in pieces.
+
+    `http`: Serves health checks and metrics on the same port, and status pages to clients on this host.
+
+    `grpc`: Also answers gRPC on the same port. That includes the health checks and metrics of `http`.
+
+    `reuse_port`: Sets `SO_REUSEPORT`, so that several processes listen on one port, and the kernel spreads the
+      connections.
+    """
 
     workers: int
-    """How many threads run plain handlers at the same time, while others serve the connections.
-
-    Default: 0. One thread then reads the requests and runs their handlers in order, which is quickest for short ones.
-    Beside an event loop, plain handlers always get at least one worker.
-    """
     tls: Tls | None
-    """Serves over TLS. Clients on this host still move to shared memory."""
     max_message: int
-    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call.
-
-    `ChannelOptions` has the errors.
-    """
     max_concurrency: int | None
-    """Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`. Default: 131,072."""
     authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
-    """Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler would.
-
-    It runs once for each connection, and for each call of gRPC. After 10 s without a name, the client is refused.
-    """
     interceptors: Sequence[Interceptor]
-    """Each gets the method's name and the context, and returns a context manager that encloses the handler.
-
-    The first is outermost. They may refuse the call or replace its exception, but cannot suppress that.
-    A plain one runs on the handler's thread or loop, so it must not block if that is a loop. An async one runs on the
-    server's loop, or on one that it starts for that, and the thread of a plain handler waits for it.
-    Before the handler, `Context.arrays` is empty in a call that travels in pieces.
-    """
     http: bool
-    """Serves health checks and metrics on the same port, and status pages to clients on this host."""
     grpc: bool
-    """Also answers gRPC on the same port. That includes the health checks and metrics of `http`."""
     reuse_port: bool
-    """Sets `SO_REUSEPORT`, so that several processes listen on one port, and the kernel spreads the connections."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -98,6 +98,8 @@ def _simplify(value: Any) -> Any:
         return dict(value)
     if isinstance(value, Sequence | Set):
         return list(value)
+    if hasattr(value, "get_secret_value"):
+        raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
     raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
 
 
@@ -112,7 +114,8 @@ class Converter:
             for part in parts:
                 _check(part)
         except (NameError, TypeError) as error:
-            raise TypeError(f"{what} cannot arrive as {inspect.formatannotation(hint)}: {error}") from None
+            remedy = " A union of models can be a field of another model." if "custom type" in str(error) else ""
+            raise TypeError(f"{what} cannot arrive as {inspect.formatannotation(hint)}: {error}{remedy}") from None
 
         self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
         self.may_copy = self.has_models or any(isinstance(it, kinds.ByteArrayType) for it in parts)

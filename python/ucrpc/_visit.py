@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from typing import Generic, TypeVar
 
 from . import _native
+from ._context import check_alive
 from ._errors import Cancelled
 from ._reactor import call_on
 from ._threads import new_lock, start_thread
@@ -44,6 +45,7 @@ class Visit(Generic[T]):
             if self._request.is_cancelled:
                 call_on(self._loop, self._give_up)
         if self._inside is None:
+            check_alive(self._request)
             raise self._error or asyncio.CancelledError()
 
         value, variables = self._inside
