@@ -2,7 +2,6 @@
 
 import dataclasses
 import enum
-import functools
 import inspect
 import math
 import types
@@ -13,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from . import _json, _native, _unset, _values
+from . import _json, _native, _unset
 from ._audit import Audit
 from ._decorators import is_generator
 from ._dtypes import Array
@@ -21,8 +20,8 @@ from ._errors import Internal, InvalidArgument, RpcError, bad_response
 from ._layout import Malformed
 from ._logging import log
 from ._shapes import is_model
-from ._unset import NOTHING, Unset
-from ._values import Converter, is_tensor, scalar_type
+from ._unset import FIRST_OF_SUFFIX, NOTHING, Unset
+from ._values import Converter, is_tensor, key_text, scalar_type, simplify
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -124,41 +123,42 @@ class TypedSignature(Signature):
             result = next(iter(typing.get_args(result)), Any)
         result = Any if result in (typing.NoReturn, typing.Never) else result
         self._result = _Slot(result, f"the result of {title}")
-        self.may_return_arrays = self._result.may_have_arrays
+        self.may_return_arrays = self._result.converter.may_have_arrays
 
         self._slots = {
             name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}")
             for name in inspect.signature(function).parameters
         }
         self._takes_models = any(it.has_models for it in self._slots.values())
-        if any(it.may_copy for it in (self._result, *self._slots.values())):
+        self._watches_arguments = True
+        if any(it.converter.may_copy for it in (self._result, *self._slots.values())):
             self.max_repeated = _MAX_REPEATED
 
-    @functools.cached_property
-    def _watches_arguments(self) -> bool:
-        return any(it.audit.watches_sending for it in self._slots.values())
-
-    def _slot(self, name: str) -> "_Slot | None":
-        return self._slots.get(name if self._others is None or name in self._named else self._others)
-
     def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
-        encoded = _values.encode(arguments)
-        if not self._watches_arguments:
-            return encoded
+        encoded = _native.encode(arguments, simplify, key_text)
+        if FIRST_OF_SUFFIX in encoded[0]:
+            encoded = _unset.mark(*encoded)
+        if self._watches_arguments:
+            self._audit_arguments(arguments, encoded[0])
+        return encoded
 
+    def _audit_arguments(self, arguments: dict[str, Any], message: bytes) -> None:
         try:
             for name, value in arguments.items():
-                if (slot := self._slot(name)) is not None and slot.audit.watches_sending:
-                    slot.audit.sending(value, encoded[0])
+                slot = self._slots.get(name if self._others is None or name in self._named else self._others)
+                if slot is not None and slot.watches_sending:
+                    slot.audit.sending(value, message)
         except Malformed as change:
             error = InvalidArgument(str(change))
             error.did_not_run = True
             raise error from None
-        return encoded
+        self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
-        encoded = _values.encode(result)
-        if self._result.audit.watches_sending:
+        encoded = _native.encode(result, simplify, key_text)
+        if FIRST_OF_SUFFIX in encoded[0]:
+            encoded = _unset.mark(*encoded)
+        if self._result.watches_sending:
             try:
                 self._result.audit.sending(result, encoded[0])
             except Malformed as change:
@@ -169,8 +169,8 @@ class TypedSignature(Signature):
         slot = self._result
         plain = _json.decode(message, arrays, self.max_repeated)
         try:
-            result = slot.convert(plain, _unset.find(message, plain) if slot.has_models else NOTHING)
-            if slot.audit.watches_receiving:
+            result = slot.converter.convert(plain, _unset.find(message, plain) if slot.has_models else NOTHING)
+            if slot.watches_receiving:
                 slot.audit.received(plain, result)
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
@@ -181,8 +181,8 @@ class TypedSignature(Signature):
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
             try:
-                arguments[name] = slot.convert(plain, unset)
-                if slot.audit.watches_receiving:
+                arguments[name] = slot.converter.convert(plain, unset)
+                if slot.watches_receiving:
                     slot.audit.received(plain, arguments[name])
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
@@ -196,13 +196,23 @@ class TypedSignature(Signature):
                 ) from None
 
 
-class _Slot(Converter):
-    """A parameter or a result."""
+class _Slot:
+    """A parameter or a result. Small calls read only its plain attributes."""
 
-    @functools.cached_property
+    def __init__(self, hint: Any, what: str):
+        self.what = what
+        self.converter = Converter(hint, what)
+        self.has_models = self.converter.has_models
+        self.watches_sending = self.watches_receiving = True
+        self._audit: Audit | None = None
+
+    @property
     def audit(self) -> Audit:
         """It is made at the first call, because a model may refer to classes that are defined after the method."""
-        return Audit(self.hint, self.what)
+        if self._audit is None:
+            audit = self._audit = Audit(self.converter.hint, self.what)
+            self.watches_sending, self.watches_receiving = audit.watches_sending, audit.watches_receiving
+        return self._audit
 
 
 def _check_for(hint: Any) -> Callable[[Any], bool]:

@@ -6,8 +6,8 @@ import dataclasses
 import functools
 import socket
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import TypeAlias, TypedDict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from typing import Any, TypeAlias, TypedDict
 
 from . import _logging, _native
 from ._context import Context
@@ -113,11 +113,6 @@ def _with_twins(handlers: list[Handler], pieces: Pieces) -> Iterator[Handler]:
             yield dataclasses.replace(handler, pieces=pieces)
 
 
-def _run(handler: Handler, request: _native.Request, runner: OnThread) -> None:
-    for _ in handler.serve(request, runner).__await__():
-        raise AssertionError("the call of a plain handler never suspends")
-
-
 class Plan:
     """The settings and handlers of a server, and the threads that run the plain ones."""
 
@@ -149,8 +144,8 @@ class Plan:
         self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
         self._spawning = new_lock()
         self._threads: list[Thread] = []
-        self._plain = [
-            functools.partial(self._run_in_thread if it.client_streaming or it.server_streaming else _run, it)
+        self._plain: list[Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]] = [
+            functools.partial(self._start_thread, it) if it.client_streaming or it.server_streaming else it.serve
             for it in self.handlers
         ]
         self.spare_loop = SpareLoop()
@@ -174,8 +169,9 @@ class Plan:
         plain = self._plain
         runner = OnThread(self.loop, host)
         while (request := take()) is not None:
+            # With this runner, the first step of the coroutine is the whole call.
             # A context variable that a handler sets ends with its call.
-            contextvars.copy_context().run(plain[request.method], request, runner)
+            contextvars.copy_context().run(next, plain[request.method](request, runner).__await__(), None)
             # Its attachment may hold a buffer of the client, which must not wait for the next call.
             del request
 
@@ -193,10 +189,10 @@ class Plan:
         with self._spawning:
             return next((it for it in self._threads if it.is_alive()), None)
 
-    def _run_in_thread(self, handler: Handler, request: _native.Request, _: OnThread) -> None:
+    async def _start_thread(self, handler: Handler, request: _native.Request, _: OnThread) -> None:
         def run() -> None:
             try:
-                _run(handler, request, OnThread(self.loop))
+                next(handler.serve(request, OnThread(self.loop)).__await__(), None)
             finally:
                 self._stream_threads.release()
 

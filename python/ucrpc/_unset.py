@@ -24,6 +24,8 @@ _MARK = b'"\t:'
 # It stands for the mark while a key is a string of Python. No text of the program has it.
 _SUFFIX = f"~{os.urandom(12).hex()}"
 _ENCODED_SUFFIX = _SUFFIX.encode()
+FIRST_OF_SUFFIX = _ENCODED_SUFFIX[0]
+"""A message without this byte needs no `mark`, and that test is several times quicker."""
 
 _SEQUENCES = (list, tuple, collections.deque)
 _CONTAINERS = frozenset([dict, *_SEQUENCES])

@@ -108,7 +108,6 @@ class Converter:
 
     def __init__(self, hint: Any, what: str):
         self.hint = hint
-        self.what = what
         try:
             parts = list(_parts(kinds.type_info(hint), set()))
             for part in parts:
