@@ -87,8 +87,8 @@ class Context(Received):
         """Adds arrays and metadata to the response. They are not sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
-        An interceptor may also call this after the handler, unless that streams. Only a result of more than 64 MiB
-        has left by then, so that further arrays cannot join it.
+        An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
+        from a `Region` in a call in pieces, may have left by then, and further arrays do not join it.
         """
         if self._request.is_answered and not self._is_in_pieces:
             raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")
