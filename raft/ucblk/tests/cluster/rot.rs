@@ -268,6 +268,11 @@ pub async fn replace_takes_a_block_in_doubt_from_the_node_that_the_operator_name
     eventually("the image has arrived", async || bed.replica(behind).await.is_copy.then_some(())).await;
     assert!(bed.replica(behind).await.damaged_pieces > 0);
 
+    // It has to win an election, so it needs the entries after the image too.
+    eventually("the logs are equal", async || {
+        (bed.replica(behind).await.last_entry == bed.replica(leader).await.last_entry).then_some(())
+    })
+    .await;
     bed.run(&format!("replace {0} {0} --from {1}", bed.address(lost), bed.address(behind))).await;
     assert_eq!(read(&disk, 0).await.unwrap(), 7);
     images_become_equal(&bed).await;
