@@ -32,32 +32,41 @@ impl Gate {
         self.0.lock().replace(term)
     }
 
-    fn admit(&self, context: &mut CallContext) -> Result<Permit, Status> {
+    fn admit(&self, context: &mut CallContext) -> Result<Admission, Status> {
         let admitted = self.term().map_or(Err(Phase::Standby), Term::admit);
         let permit = admitted.map_err(|phase| refusal(phase, context))?;
         context.extensions_mut().insert(FencingToken(permit.token));
 
         // `Running` sees the term end only between polls, and a handler that blocks is a single poll.
-        let term = permit.term.clone();
+        let admission = Admission { permit, is_suspended: Arc::default() };
+        let (term, is_suspended) = (admission.permit.term.clone(), admission.is_suspended.clone());
         interrupt_on(context, move |is_stream| {
-            let term = term.clone();
+            let (term, is_suspended) = (term.clone(), is_suspended.clone());
             Box::pin(async move {
                 term.interrupts(limit(is_stream)).await;
+                // Whoever waits here is woken by the end of the call.
+                poll_fn(|_| if *is_suspended.lock() { Poll::Pending } else { Poll::Ready(()) }).await;
                 term_ended()
             })
         });
-        Ok(permit)
+        Ok(admission)
     }
 }
 
-/// Carries a permit from the interceptor to the service.
-struct Admitted(Mutex<Option<Permit>>);
+struct Admission {
+    permit: Permit,
+    /// The handler is between two polls. The term's end then wakes [`Running`], which drops it before its call fails.
+    is_suspended: Arc<Mutex<bool>>,
+}
+
+/// Carries an admission from the interceptor to the service.
+struct Admitted(Mutex<Option<Admission>>);
 
 /// Only an interceptor's error tells the caller that no handler has run.
 impl ServerInterceptor for Gate {
     fn request(&self, context: &mut CallContext) -> Result<(), Status> {
-        let permit = self.admit(context)?;
-        context.extensions_mut().insert(Admitted(Mutex::new(Some(permit))));
+        let admission = self.admit(context)?;
+        context.extensions_mut().insert(Admitted(Mutex::new(Some(admission))));
         Ok(())
     }
 }
@@ -111,9 +120,9 @@ impl<S: Service> Guarded<S> {
 impl<S: Service> Service for Guarded<S> {
     fn call(&self, method: MethodId, mut context: CallContext, message: Bytes) -> ReplyFuture {
         // There is no permit yet if a wrapper around this service hides its interceptors.
-        let permit = context.extensions().get::<Admitted>().and_then(|admitted| admitted.0.lock().take());
-        let permit = match permit.map_or_else(|| self.gate.admit(&mut context), Ok) {
-            Ok(permit) => permit,
+        let admission = context.extensions().get::<Admitted>().and_then(|admitted| admitted.0.lock().take());
+        let Admission { permit, is_suspended } = match admission.map_or_else(|| self.gate.admit(&mut context), Ok) {
+            Ok(admission) => admission,
             Err(status) => return Box::pin(ready(Reply { result: Err(status), context })),
         };
 
@@ -125,7 +134,7 @@ impl<S: Service> Service for Guarded<S> {
 
         let name = context.method().clone();
         let handler = self.service.call(method, context, message);
-        Box::pin(Running { handler, permit }.run(limit, name))
+        Box::pin(Running { handler, permit, is_suspended }.run(limit, name))
     }
 
     fn descriptor(&self) -> &'static ServiceDescriptor {
@@ -149,6 +158,7 @@ impl<S: Service> Service for Guarded<S> {
 struct Running {
     handler: ReplyFuture,
     permit: Permit,
+    is_suspended: Arc<Mutex<bool>>,
 }
 
 impl Running {
@@ -158,17 +168,30 @@ impl Running {
 
         let reply = poll_fn(|cx| {
             // After a pause of the process, this may run before the timer that wakes `reached`.
+            let mut is_suspended = self.is_suspended.lock();
             if term.phase() >= limit {
                 return Poll::Ready(None);
             }
+            *is_suspended = false;
+            drop(is_suspended);
 
             match self.handler.as_mut().poll(cx) {
                 // The handler may have blocked beyond the term.
                 Poll::Ready(reply) if reply.result.is_ok() && term.phase() >= limit => Poll::Ready(None),
                 Poll::Ready(reply) => Poll::Ready(Some(reply)),
-                Poll::Pending => reached.as_mut().poll(cx).map(|()| None),
+                Poll::Pending => {
+                    *self.is_suspended.lock() = true;
+                    reached.as_mut().poll(cx).map(|()| None)
+                }
             }
         });
-        reply.await.unwrap_or_else(|| interrupted(CallContext::new(name)))
+        if let Some(reply) = reply.await {
+            return reply;
+        }
+
+        // From now on, a task of the handler that still reads its requests gets no more.
+        drop(self.handler);
+        *self.is_suspended.lock() = false;
+        interrupted(CallContext::new(name))
     }
 }
