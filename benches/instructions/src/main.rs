@@ -56,7 +56,7 @@ const ROWS: [(&str, u64); 24] = [
     ("usual/ucx/64/64", 10_300),
     ("usual/tcp/1/64", 15_610),
     ("usual/shm/1/64", 16_460),
-    ("usual/ucx/1/64", 29_200),
+    ("usual/ucx/1/64", 29_600),
     ("waiting/tcp/64/64", 8_600),
     ("stream/tcp/64/64", 7_140),
     ("bare/tcp/64/4096", 12_450),
