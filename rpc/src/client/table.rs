@@ -2,6 +2,9 @@
 //!
 //! An attempt leaves the table exactly once, under its lock, whichever comes first: its response, its caller giving up, or the end
 //! of the connection. Whoever takes it out gets its [`MailSender`].
+//!
+//! The table has a lock because a call may be polled or dropped on any thread. The reader takes it once for each batch
+//! of answers, which is faster than a lock-free table, whose slots would move between cores one by one.
 
 use std::task::Waker;
 use std::time::Instant;

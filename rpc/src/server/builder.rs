@@ -56,6 +56,11 @@ const GRACE: Duration = Duration::from_secs(20);
 /// A gRPC client queues the calls that exceed its connection's limit, and the server cannot see how long they have waited there.
 /// For gRPC and JSON, the server therefore also counts as overloaded if callers keep cancelling a fifth of their calls while at
 /// least 128 are running.
+///
+/// Calls with long timeouts or none are not shed for the sake of others, and can crowd those out. If you know how many
+/// handlers a blocking resource serves at a time, set [`Self::max_method_concurrency`] to that. The server otherwise
+/// has to find out, which can cost a few timeouts' worth of calls, and works badly if one handler needs more than a
+/// fifth of its timeout.
 #[must_use = "nothing is served before `start` or `serve`"]
 pub struct ServerBuilder {
     inner: ServerInner,

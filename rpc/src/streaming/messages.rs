@@ -97,6 +97,13 @@ impl<T> Streaming<T> {
 
     /// Creates a stream for messages that another task sends. At most `capacity` of them wait to be read.
     ///
+    /// This is the quickest source for an interactive stream, because the sender writes a message itself when the two
+    /// sides take turns.
+    ///
+    /// When both sides of a call stream, a task on the tokio runtime that opened the call empties the client's queue.
+    /// That runtime must keep running, and its end cancels the call. tokio may run the task only when the sending task
+    /// awaits again, so call `tokio::task::yield_now` between a `send` and a long computation.
+    ///
     /// # Panics
     ///
     /// If `capacity` is 0.

@@ -2,6 +2,11 @@
 //!
 //! Nothing here has a clock, a socket or a thread. Times and random numbers come in, so `tests/simulation` runs this very
 //! file.
+//!
+//! A server that keeps failing is ejected, and its estimate is dropped. The estimate alone avoids such servers only
+//! while they are a minority, because a failing majority would set the median with which all are compared. A refusal
+//! raises the estimate too. A server that refuses at once has no calls in flight, so it would otherwise attract calls
+//! until the retry budget is empty.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -30,6 +30,9 @@ impl ServerBuilder {
     ///
     /// The socket keeps its backlog, and becomes non-blocking for all processes that have it. A forked child cannot use the server's
     /// descriptor, so keep a [clone](TcpListener::try_clone) if this process starts its own successor.
+    ///
+    /// If several processes accept from one socket, a client's faster connection may lead to another process than its
+    /// first calls did. The same holds with [`Self::reuse_port`].
     pub fn listen_on(mut self, listener: TcpListener) -> Self {
         self.binds.push(Bind::Socket(listener));
         self
@@ -61,6 +64,10 @@ impl ServerBuilder {
     /// | HTTP/1 | with `Connection: close` in the next response; an idle connection is closed within a second |
     /// | another [protocol](Self::protocol) | as when the server stops: see [`Protocol::serve`] |
     /// | brpc | not at all, because its protocol has no such message; only [`Self::max_connection_age_grace`] ends its connection |
+    ///
+    /// Choose an age of minutes, because each new connection repeats the handshakes and the authentication. tonic's
+    /// client fails a call with `Cancelled` if it was just about to send it when it is asked to leave. Such a call has
+    /// not run.
     pub fn max_connection_age(mut self, age: Duration) -> Self {
         self.inner.max_age.age = Some(age);
         self
@@ -69,6 +76,9 @@ impl ServerBuilder {
     /// Closes a connection that is still open this long after [`Self::max_connection_age`], and has no effect without that. Its
     /// handlers are dropped, and their calls fail: with [`ELOGOFF`](crate::Code::ELOGOFF) in brpc's protocol, and otherwise as
     /// on a broken connection. Default: no limit, so a stream that never ends stays with its server.
+    ///
+    /// Some clients read only during their calls, such as tonic's on a runtime that runs only in `block_on`. For those,
+    /// leave this unset, or choose a time that is longer than their pauses.
     pub fn max_connection_age_grace(mut self, grace: Duration) -> Self {
         self.inner.max_age.grace = Some(grace);
         self

@@ -37,6 +37,15 @@ impl ServerBuilder {
     ///
     /// A side connection does not count in [`ServerStats::connections`](crate::server::ServerStats::connections) or in the lists of
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
+    ///
+    /// Neither has a channel that sets `connections` or `on`, nor a process that is short of descriptors or locked
+    /// memory. A side connection goes to the same address and port, and joins with a token, so the authenticator does
+    /// not run again. It cannot pass a proxy that ends TLS or reads the server's name from it. If a load balancer leads
+    /// it to another server, the client tries again later.
+    ///
+    /// A busy connection opens up to four, but at most half as many as there are cores. They close when they are idle.
+    /// If one breaks, the calls go on, unless a frame was lost with it. While 64 MiB of large responses wait for a
+    /// client, the server reads none of its requests.
     pub fn concurrent(mut self, concurrent: bool) -> Self {
         self.is_concurrent = concurrent;
         self
@@ -49,6 +58,10 @@ impl ServerBuilder {
     /// lock that is held across an `await`, on its own stream, or on a call to a server of this process.
     ///
     /// [`Self::start`] fails if there is no such method, or if the server has neither `concurrent(true)` nor [`Self::handlers_on`].
+    ///
+    /// A method that has used `Call::blocking` or `Streaming::blocking_next` stays on the pool by itself, but its first
+    /// use may be on a dispatcher. If tokio's `block_on` waits there for that same dispatcher, its call or stream fails
+    /// with `EINVAL`.
     pub fn blocking_method(mut self, service: &str, method: &str) -> Self {
         if let Some(method) = self.find(service, method) {
             self.blocking.push(method);
@@ -71,12 +84,20 @@ impl ServerBuilder {
     /// A method gets fewer threads while its handlers only wait for each other, as at a mutex, for so long that new calls would miss their
     /// deadlines. Its calls then wait in the queue, where they can be shed. It keeps at least ten threads, and the limit
     /// lifts if none of its handlers finishes for a quarter of their timeout. Calls without a timeout never cause such a limit.
+    ///
+    /// Handlers that block after an `await` can take four fifths of the threads. If they wait for a call of their own
+    /// method, that call then finds no worker. So keep the `max_method_concurrency` of such a method below that number,
+    /// which is 410 by default.
+    ///
+    /// The pool reads from `/proc` which workers sleep. Without `/proc`, it also grows for handlers that compute.
     pub fn max_workers(mut self, max: usize) -> Self {
         self.max_workers = Some(max);
         self
     }
 
     /// Serves on these dispatchers. Default: [`Place::process`].
+    ///
+    /// Dispatchers that you have made run until you shut them down, also after the server has gone.
     pub fn on(mut self, place: impl Into<Place>) -> Self {
         self.place = Some(place.into());
         self
@@ -96,6 +117,13 @@ impl ServerBuilder {
     ///
     /// Handlers must not block, not even with `block_in_place`, and cannot use [`spawn_local`](ucrpc_transport::spawn_local).
     /// [Other protocols](Self::protocol) still run on threads of the server. The server stops at once when the runtime does.
+    ///
+    /// The handlers of one connection are polled one at a time. Load shedding counts all connections of the server
+    /// together.
+    ///
+    /// The server still has up to four threads of its own, which open and close connections and fire timers. While the
+    /// runtime is blocked, they read requests about every 100 ms. When the runtime shuts down, running calls fail with
+    /// `ELOGOFF`, and unread requests with `EEOF`.
     ///
     /// # Panics
     ///

@@ -18,6 +18,10 @@
 //!
 //! Calls without a timeout, or with a much longer one than is typical, lose nothing by waiting in their handlers. They are neither
 //! counted nor held back. `simulation.rs` tests all this together with overload control.
+//!
+//! Simpler rules fail. A fixed number of threads starves handlers that sleep independently, and a limit on long polls
+//! cuts a healthy slow method. A limit after the first missed deadline comes too late, because seconds of work then
+//! wait inside handlers.
 
 use std::time::{Duration, Instant};
 
