@@ -2,6 +2,9 @@
 //!
 //! Each write becomes a frame, but small ones that have to wait share frames. An empty frame ends its sender's direction,
 //! so either side may stop sending and go on receiving.
+//!
+//! Sharing matters because a peer's window has a limited number of frames, and a program written for TCP may send
+//! thousands of small requests before it reads a response.
 
 use std::{
     io::{self, IoSlice},

@@ -157,6 +157,9 @@ pub(crate) struct Chosen {
 pub struct ConnectionConfig {
     /// Largest frame (head and body) that this side sends or accepts, bytes. Default: 64 MiB, like brpc's
     /// `max_body_size`.
+    ///
+    /// Over shared memory, a connection's buffers for one direction take at most twice this or its window, whichever is
+    /// larger. On `ucx+cm://`, a frame that exceeds both this and a quarter of the `receive_quota` ends the connection.
     pub max_message: u64,
     /// Largest head that this side accepts, bytes. Default: 4 MiB, because an RPC message without an attachment
     /// consists of a head only.
@@ -170,6 +173,9 @@ pub struct ConnectionConfig {
     pub recv_window_frames: u32,
     /// Bytes that the peer may send before this application has taken any. A larger frame may be sent on its own.
     /// Default: 16 MiB.
+    ///
+    /// For full throughput, it must be at least the bandwidth times the round-trip time. `credit_stalls` in the peer's
+    /// statistics counts how often it had to wait.
     pub recv_window_bytes: u64,
     /// Time limit for opening a connection, over all addresses of the name and including the handshake. Also applies to
     /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s. Unless it is set,
@@ -183,6 +189,10 @@ pub struct ConnectionConfig {
     ///
     /// Unless it is set, servers and channels to a single address stop pinging on a connection that has had no call or stream for
     /// some seconds, until the next one begins.
+    ///
+    /// The clusters' connections and those with an open stream keep pinging. On a network, a server's process also
+    /// keeps its heartbeat on 64 idle connections, and pings the others every 45 s. On those, the client's next calls
+    /// wait for the answer to a ping, and take a new connection if none arrives within 1.7 s.
     pub keepalive: Option<Keepalive>,
     /// With a value, a peer stays connected beyond the keepalive's deadline if it is only paused or busy: its host answers,
     /// and its process does not. It is given up if frames wait for it in this side's memory for so long. A lost host and a
@@ -190,6 +200,9 @@ pub struct ConnectionConfig {
     /// heartbeat, which always wait for a paused peer.
     ///
     /// Default: none. Channels and servers use 10 minutes instead, unless [`keepalive`](Self::keepalive) was set.
+    ///
+    /// UCX's transport `ud` has its own timeout of 30 s. On `ucx://`, the connection to a paused peer can also end
+    /// early when another peer dies or disconnects. That takes 2 s over UCX's shared memory, and 20 s over its TCP.
     pub pause_timeout: Option<Duration>,
     /// How long the peer may pause in the middle of a frame. Within this time, the frame must end or
     /// [`frame_progress`](Self::frame_progress) more bytes of it must arrive; otherwise the connection ends. The whole
@@ -224,6 +237,9 @@ pub struct ConnectionConfig {
     pub tcp_first: bool,
     /// Over UCX, send bodies of at least this many bytes by rendezvous. Default: `None`, which chooses by UCX
     /// transport.
+    ///
+    /// The defaults are 16 KiB for RDMA, 32 KiB for `cma`, `xpmem` and `knem`, and 256 KiB for other shared memory and
+    /// for TCP.
     pub rendezvous_from: Option<u64>,
     /// Encrypts the socket, and checks the peer's certificate. `shm://` and `ucx+cm://` cannot have it. With `byte_stream`,
     /// both sides must use ucrpc. Default: none.

@@ -66,6 +66,8 @@ impl ErrorKind {
 /// An error: its kind, a text, and the system's or UCX's error code if it has one.
 ///
 /// Cloning is cheap, because everyone who waits on a connection gets the error that ended it.
+///
+/// Its text contains the cause, and it has no `source()`, because most programs log only that text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct Error {
     kind: ErrorKind,

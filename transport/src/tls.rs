@@ -124,6 +124,8 @@ impl Tls {
 
     /// Reads the files again now.
     ///
+    /// This checks neither the names in the new certificate, nor whether peers trust its authority.
+    ///
     /// # Errors
     /// Why they cannot be used. The old ones then stay in use.
     pub fn reload(&self) -> Result<()> {

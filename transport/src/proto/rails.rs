@@ -2,6 +2,18 @@
 //!
 //! A *rail* is a pair of ports, one on each side, and a *path* is the set of rails over which UCX spreads a connection's data. Both
 //! sides describe their ports. The client ranks the possible paths, and tries one after the other until one passes the [`probe`].
+//!
+//! Two ports can form a rail only if they have the same link layer and IP version. These preferences then rank the
+//! paths, in this order:
+//!
+//! 1. Ports that are set up. An Ethernet port without an IP address comes last.
+//! 2. The highest rate.
+//! 3. Ports in one subnet. If both ports have such a peer, ucrpc never routes between them.
+//! 4. Ports with equal names, or else with equal positions among their host's cards.
+//! 5. More rails rather than fewer, up to the lower `UCX_MAX_RNDV_RAILS` of the two sides. Hosts that number two cards
+//!    in different orders get one rail, because UCX pairs equal cards by number.
+//! 6. The NUMA node of the server's dispatcher, and then that of the client's. This counts only for threads that are
+//!    confined to a node.
 
 pub(crate) mod history;
 pub(crate) mod probe;

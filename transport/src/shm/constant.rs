@@ -1,4 +1,8 @@
 //! Bytes that many frames send, and that peers on this host read where they are.
+//!
+//! Frozen bytes are sealed against all writing, so that even a process of another user can read them in place. They are
+//! an ordinary `Bytes`, because a type of our own would be lost as soon as somebody took a slice. A fork copies a
+//! buffer that is not frozen. Remapping it privately instead would break pages that a device has pinned.
 
 use std::{
     collections::BTreeMap,
@@ -62,6 +66,9 @@ impl SharedBuf {
     ///
     /// Use it if the process starts other programs while it fills a large buffer. It has no effect on the frozen bytes, nor on a
     /// buffer that this process has itself inherited. No fork copies those.
+    ///
+    /// Without this, a child has a copy of its own. If there is no memory for that copy, it sees what its parent writes
+    /// later.
     pub fn wipe_on_fork(&mut self) {
         self.draft.wipe_on_fork();
     }

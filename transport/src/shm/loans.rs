@@ -2,6 +2,9 @@
 //!
 //! The peer writes to a buffer again when we have released it, and a forked child would see that. So a buffer that was lent during a
 //! fork is released only when that child has ended too. It counts as lent until then.
+//!
+//! Children can thus hold up to half of a connection's buffers, and the connection then copies what it receives.
+//! Copying everything at the fork instead would make starting a program take seconds.
 
 use std::{
     mem::{self, MaybeUninit},

@@ -2,6 +2,12 @@
 //!
 //! A worker opens the ports of one path, or every usable port if UCX chooses. Servers must know the number before UCX has started, so
 //! the sizes here are estimates.
+//!
+//! The workers of a concurrent server may take a quarter of the memory of the machine or the cgroup, half of the locked
+//! memory, and half of the descriptors. Further RDMA clients go to the dispatchers that have a worker. These budgets
+//! never deny a dispatcher its first worker if it belongs to channels, to a server that is not concurrent, or to the
+//! application. A dispatcher gets a worker for a further path only while the process stays within one and a half times
+//! the budgets for memory and descriptors.
 
 use std::{
     path::Path,

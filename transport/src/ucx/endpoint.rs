@@ -18,6 +18,9 @@
 //! aborts the process ("got REP message"; a UCX without assertions drops it). So an endpoint that has not sent such a
 //! message sends an empty one when it is closed, and is closed after that has arrived: then the peer asks no more, and
 //! the answers are sent. While it waits, wire-up messages are in another queue, which UCX can empty.
+//!
+//! A close with a flush would avoid these rules, but leaks a descriptor and memory for each connection. So our own
+//! protocol first confirms that everything has arrived.
 
 use std::{
     cell::Cell,

@@ -8,6 +8,8 @@
 //! arrives over shared memory. That also happens for a moment while a sender writes, for longer while the system keeps
 //! a sender from running, and for as long as a peer does not read our messages. So the queue stays in doubt for a
 //! while. The doubt ends when the queue does something that a blocked one can't do.
+//!
+//! A worker with such a queue is replaced. A wrong suspicion costs an extra worker, but no connection.
 
 use std::time::{Duration, Instant};
 

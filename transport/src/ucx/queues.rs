@@ -1,4 +1,11 @@
 //! The sizes of UCX's queues on RDMA devices, and the locked memory that a worker needs for them.
+//!
+//! With small queues, a worker reserves 12 MiB for each port, or 16 MiB on NVIDIA's cards, and 8 MiB more with DC.
+//!
+//! UCX has no safe way to limit its receive buffers, or its send buffers over UD. They can outgrow a worker's reserve
+//! if many hundreds of attachments wait for `receive_attachment` at once, or with `UCX_TLS=ud` and many busy
+//! connections. The last eighth of the limit on locked memory is left for that. If it is not enough, UCX logs errors
+//! and the worker can stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 
