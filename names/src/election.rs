@@ -54,6 +54,15 @@ impl Election {
     /// `ttl` is the time to live of the lease, and so the time for which a dead leader has no successor. It is counted in whole
     /// seconds, and etcd raises it to 1.5 times its own election timeout. 10 s suit etcd's default settings.
     ///
+    /// A candidate renews its lease after each fifth of it, and at least every 5 s. If etcd loses a member or elects a
+    /// leader of its own, nothing changes as long as a renewal succeeds within the term, of which at least 70 % of the
+    /// lease are left. Each request to a silent member costs up to 2 s of that. Clocks need not be synchronized, but
+    /// their speeds must differ by less than 10 %.
+    ///
+    /// Every key below the prefix counts as a candidate. Once a foreign key is the oldest, no server can lead, and a
+    /// warning names the key. To introduce authentication without an outage, add the login to all names first, and then
+    /// enable it in etcd.
+    ///
     /// # Errors
     ///
     /// If the name has a mistake, its files for TLS cannot be used, or `ttl` is longer than etcd allows.
@@ -142,6 +151,13 @@ pub struct Leadership {
 
 impl Leadership {
     /// The fencing token, which is greater than that of every earlier term. It is the creation revision of the leader's key.
+    ///
+    /// Only the token protects your data in these cases, in which an old leader can act while its successor serves:
+    ///
+    /// - A handler is paused or blocks after the term was checked, or its write is delayed on the way to the store.
+    /// - Somebody deletes the leader's key or revokes its lease, so that the successor starts at once. etcd itself can
+    ///   revoke leases too early when its own leader has stalled, especially in releases from before 2024.
+    /// - The leader's clock stands still, as it may in a virtual machine that is paused.
     pub fn token(&self) -> u64 {
         self.term.token()
     }
