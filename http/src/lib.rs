@@ -280,7 +280,7 @@ impl Http {
     /// | enums | They are written by name. A request may also have the number. |
     /// | `bytes` | They are base64. A request may use the URL alphabet, leave out the padding, and have line breaks. |
     /// | maps | A response has an object. As in brpc, a request may also have a list of objects with `key` and `value`, and may give a `repeated` field of such pairs as an object. |
-    /// | well-known types | `Timestamp` and the others have their canonical form, unlike in brpc. |
+    /// | well-known types | `Timestamp` and the others have their canonical form, unlike in brpc. An invalid time, such as one whose nanoseconds are out of range, is written in normalised form. |
     /// | `Any` | Its type must be in the schema of one of the server's services. |
     ///
     /// # Warnings
@@ -322,6 +322,8 @@ impl Http {
 
     /// Lets the web pages of an origin, such as `https://ui.prod`, make calls with JSON. All others get 403. May be
     /// called several times.
+    ///
+    /// Its pages may send cookies, as with `credentials: "include"`.
     #[must_use]
     pub fn allow_origin(mut self, origin: impl AsRef<str>) -> Self {
         // As browsers write it.
