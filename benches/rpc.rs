@@ -1,7 +1,7 @@
 //! The goals for speed: ucrpc's calls between two processes, next to other libraries and to bare sockets in the same rounds.
 //!
 //! `cargo bench --bench rpc -- [--rounds N] [--millis N] [--svg FOLDER] [--sides SIDE,..] [FILTER|LOAD..]`.
-//! docs/benchmarks.md explains the rows.
+//! benches/README.md explains the rows.
 
 #[path = "rpc/charts.rs"]
 mod charts;

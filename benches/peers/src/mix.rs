@@ -1,4 +1,4 @@
-//! The loads of real traffic: which calls a client makes, and when. docs/benchmarks.md has their table.
+//! The loads of real traffic: which calls a client makes, and when. benches/README.md has their table.
 
 use std::{str::FromStr, time::Duration};
 

@@ -64,7 +64,7 @@ struct Channels {
     in_streams: bool,
 }
 
-/// docs/benchmarks.md describes the layouts.
+/// benches/README.md describes the layouts.
 pub(crate) async fn connect(address: &str, transport: &str, layout: &str) -> Result<Client, String> {
     let connect = async || {
         let channel = Channel::builder(address).timeout(TIMEOUT).connect().await.expect("the channel connects");
