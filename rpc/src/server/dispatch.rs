@@ -7,6 +7,9 @@
 //! 3. [`Admitted::start`] runs the interceptors, and polls the handler once or hands it to the pool. [`Admitted::queue`] leaves
 //!    that for later.
 //! 4. If the call has not ended by then, a [`CallSlot`](super::slot::CallSlot) drives it.
+//!
+//! Two structs of each thread decide why a call waits or is refused. The transport's `TurnBudget` ends a long turn, and
+//! `HandlerLoad` (`load.rs`) says which calls overload control must check.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
