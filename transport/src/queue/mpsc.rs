@@ -17,6 +17,8 @@
 //! A sender first takes room and then adds its value. The receiver takes the value out and then gives the room back. So
 //! the counts never exceed the limits, they include pushes in progress, and **closed with a count of zero means that no
 //! value will ever arrive again**.
+//!
+//! A ring instead of the list would take hundreds of megabytes for ten thousand idle connections.
 
 use super::list::{self, Consumer, Producer};
 use super::primitive::{AtomicU64, Ordering};

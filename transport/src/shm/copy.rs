@@ -4,6 +4,9 @@
 //! whenever it likes. So no reference ever points into its memory: the bytes are read once, with accesses that the compiler
 //! must leave as they are, into memory of our own. A peer that writes at the same time only makes us see nonsense, which it
 //! could have sent as well.
+//!
+//! Large messages begin in the middle of a page, because some processors copy slowly between nearly equal offsets. A
+//! body whose length is a multiple of the page size is page-aligned all the same, because `O_DIRECT` needs that.
 
 use crate::memory::COPY_PIECE as PIECE;
 
