@@ -8,6 +8,29 @@
 # UCRPC_RDMA_MTU=4200: the MTU of the single guest, instead of Ethernet's default.
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
+#
+# What the suites check. The short form leaves out doctor, released, faults, wake and bytes.
+# - contract, rpc: The cases of every other transport pass over RC and UD, and large bodies travel as RDMA reads. Under emulation, rpc runs
+#   only a selection of cases that do not measure time, unless you set UCRPC_RDMA_ALL=1.
+# - remapped: The right bytes arrive when new memory appears at an old address, after a plain munmap system call and with a second UCX in
+#   the process.
+# - registration: Each kind of memory arrives at six sizes, and calls succeed under memlock limits from 8 MiB to 1 GiB.
+# - packets: A frame arrives even if its head just fits into one packet, or is just too long for that.
+# - ports: A port that comes up late is used. In the long form, a channel moves to it within 35 s, a third card goes down and up, and a
+#   channel avoids a path that drops full packets.
+# - doctor: ucrpc doctor reports no error on a machine that has two cards, when UCX_NET_DEVICES names only one.
+# - released: Each release exchanges frames and calls with this build over RC, as the client and as the server.
+# - faults: ucrpc handles a path that is cut, lossy or slow, a killed peer, a link that is down, a removed device, a peer in a container,
+#   and each reason to fall back to TCP.
+# - nodes: Between two guests, auto:// chooses RDMA and the tool works. ucrpc notices a pulled cable, and a host that loses power.
+# - rails: The README's store runs between two guests with up to eight rails. No call fails because of a path that was broken before, and
+#   one fails if a rail dies later. The long form covers routes, ARP, a moved GID, the budget of workers, and ten seeded fabrics for each
+#   UCX. The short form has one broken rail.
+# - wake: A sleeping UCX worker misses no wake-up. xtask/scripts/soak-rdma.sh [SECONDS] runs this for longer.
+# - close: An endpoint can be closed before its handshake has finished.
+# - tonic: A tonic client and server work over ucrpc-net.
+# - bytes: No data is lost when a program over ucrpc-net exits or closes right after writing.
+# - red: The tests themselves can fail: with a wrong GID, or without a device, a contract case must not pass.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 share=$(mktemp -d)

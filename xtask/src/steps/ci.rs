@@ -130,7 +130,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "cluster",
         about: "channels follow real name services while servers die, hang and return, and try UCX again after a fallback",
         needs: &[PIP, CURL, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NAMESPACES],
-        // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (docs/rdma.md).
+        // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (sys/bindings.md).
         lines: &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
                   cargo test --workspace --test rpc -- --ignored cluster/ --skip=/real_",
