@@ -323,6 +323,9 @@ impl Worker {
 
     /// Arms the worker: its event descriptor will become readable at the next event.
     ///
+    /// `ucp_worker_arm` is also the only function that consumes the last wake-up. It then says busy without arming the
+    /// worker's other interfaces, so a sleep after a wake-up arms twice.
+    ///
     /// # Errors
     /// An error that UCX reports. The worker can't sleep then.
     pub(crate) fn arm(&mut self) -> Result<Armed, Error> {
