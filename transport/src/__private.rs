@@ -20,6 +20,7 @@ pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
+pub use crate::shared::reads::CardReads;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 pub use crate::ucx::{PortStatus, rdma_ports};
@@ -93,6 +94,11 @@ pub fn take_sides(listener: &Listener, choose: impl Fn() -> Option<Dispatcher> +
 /// The counters for the side connections of `main`.
 pub fn side_traffic(main: &Sender) -> &SideTraffic {
     &main.shared().side_traffic
+}
+
+/// The bodies that the peer has yet to read, if an RDMA card does that.
+pub fn card_reads(sender: &Sender) -> Option<&CardReads> {
+    sender.shared().card_reads.get().map(Box::as_ref)
 }
 
 /// Does for the reader of a stream what [`Sender::expect_answer`] and [`Sender::poll_loop`] do for a caller. `has_asked` says

@@ -411,6 +411,11 @@ impl Target {
         matches!(self.buffers, Buffers::List(_))
     }
 
+    /// The buffer, if it is one of a pool.
+    pub(crate) fn pool_buffer(&self) -> Option<&PoolBuf> {
+        if let Buffers::One(RecvBuf::Pool(buf)) = &self.buffers { Some(buf) } else { None }
+    }
+
     /// The buffer, unless this is a list. That returns to its owner.
     pub(crate) fn into_buffer(self) -> Option<RecvBuf> {
         if let Buffers::One(buf) = self.buffers { Some(buf) } else { None }

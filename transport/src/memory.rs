@@ -13,6 +13,7 @@
 //!
 //! - `region` maps large regions and cuts runs of pages from them. Free pages go back to the system.
 //! - `registration` registers a region with an RDMA device once, and unpins it when transfers no longer use it.
+//! - `prepare` does that on other threads for the regions that receive, and ahead of a store that grows.
 //! - `cache` keeps freed runs by size class, because a fresh page costs a fault, which takes longer than receiving into it.
 //! - `reclaim` is the thread that returns what has not been used for a while.
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.
@@ -42,6 +43,7 @@ mod lent;
 pub(crate) mod locked;
 pub(crate) mod per_process;
 mod pool;
+mod prepare;
 mod quota;
 mod reclaim;
 mod region;
@@ -61,8 +63,9 @@ pub(crate) use counters::counters;
 pub use foreign::ForeignBuf;
 pub use lent::{Lent, SendLoan};
 pub use pool::{Pool, PoolBuf, PoolConfig};
+pub(crate) use prepare::Preparation;
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
-pub(crate) use region::{Handle, is_adopted};
+pub(crate) use region::{Handle, is_adopted, is_registered};
 pub(crate) use registration::{Registrar, unpin_oldest};
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.

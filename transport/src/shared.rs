@@ -12,6 +12,7 @@ pub(crate) mod panics;
 pub(crate) mod pieces;
 pub(crate) mod placed;
 pub(crate) mod poor;
+pub(crate) mod reads;
 pub(crate) mod ring_half;
 pub(crate) mod send;
 mod senders;

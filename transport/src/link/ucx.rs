@@ -7,6 +7,7 @@ mod lists;
 pub(crate) mod pairing;
 mod parts;
 mod small;
+mod unprepared;
 pub(crate) mod workers;
 
 use std::{
@@ -29,8 +30,10 @@ use crate::{
         ucx::incoming::{Headless, Held, Waiting},
         ucx::lists::{Lists, Sending},
         ucx::parts::Parts,
+        ucx::unprepared::{Fetch, Unprepared},
         ucx::workers::{Broken, UcxOp, gone},
     },
+    memory::keep,
     outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
@@ -39,7 +42,7 @@ use crate::{
         hello::{self, Decoded, Message},
         part,
     },
-    shared::{connection::Outgoing, send::Numbering},
+    shared::{connection::Outgoing, reads::CardReads, send::Numbering},
     tcp::Stream,
     ucx::{self, EndpointId, Mode, Payload, Rendezvous, Sent, Worker},
 };
@@ -62,13 +65,16 @@ const MAX_EAGER_PIECES: usize = 64;
 const MAX_UNREAD_CONTROL: u32 = 16 << 10;
 
 /// The body size, in bytes, from which rendezvous is used. It depends on the UCX lane (`docs/decisions.md` has the
-/// measurements).
-pub(crate) fn rendezvous_from(lanes: &str) -> u64 {
+/// measurements), and on the `worker` of the endpoint.
+pub(crate) fn rendezvous_from(lanes: &str, worker: Option<&Worker>) -> u64 {
+    let pins_targets = worker.and_then(|worker| worker.context().registry()).is_some_and(|it| it.pins_targets());
     let verbs = ["rc_", "ud_", "dc_", "ib"].iter().any(|name| lanes.contains(name));
     // These transports let the receiver read the sender's memory directly. Without them, shared memory copies in
     // fragments either way.
     let single_copy = ["xpmem", "cma", "knem"].iter().any(|name| lanes.contains(name));
     match (verbs, single_copy) {
+        // The peer has the same version of UCX. Below this size, its registration takes longer than the copies.
+        (true, _) if pins_targets => 64 << 10,
         (true, _) => 16 << 10,
         (false, true) => 32 << 10,
         (false, false) => 256 << 10,
@@ -84,6 +90,8 @@ pub(crate) struct Path {
     max_fetches: u32,
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
+    /// Whether the peer's RDMA card reads the bodies.
+    has_card: bool,
     batch: Batch,
     peer_features: u64,
 }
@@ -94,7 +102,14 @@ impl Path {
         let over_memory = ucx::over_memory(lanes);
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
         let batch = Batch::new(peer_features & proto::batch::FEATURE != 0);
-        Self { rendezvous_from, max_fetches, over_memory, batch, peer_features }
+        let has_card = has(&["rc_", "dc_"]) && !over_memory;
+        Self { rendezvous_from, max_fetches, over_memory, has_card, batch, peer_features }
+    }
+
+    /// What the connection's handles should know of a card that reads its bodies.
+    pub(crate) fn card_reads(&self, worker: &Worker) -> Option<CardReads> {
+        let registry = worker.context().registry().filter(|_| self.has_card)?;
+        Some(CardReads::new(registry.gbit(), self.rendezvous_from))
     }
 }
 
@@ -116,6 +131,10 @@ pub(crate) struct UcxLink {
     peer_reads_parts: bool,
     pub(crate) lists: Lists,
     parts: Parts,
+    unprepared: Unprepared,
+    has_card: bool,
+    /// The tokens and lengths of the single bodies that a card has yet to read, oldest first.
+    announced: VecDeque<(u64, u64)>,
     pub(crate) inflight: u32,
     pub(crate) fetches: u32,
     pub(crate) max_fetches: u32,
@@ -140,7 +159,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, over_memory, batch, peer_features }: Path,
+        Path { rendezvous_from, max_fetches, over_memory, has_card, batch, peer_features }: Path,
     ) -> Self {
         Self {
             ep,
@@ -153,8 +172,11 @@ impl UcxLink {
             numbering,
             batch,
             peer_reads_parts: peer_features & part::FEATURE != 0,
-            lists: Lists::new(ep, rendezvous_from, peer_features),
+            lists: Lists::new(ep, rendezvous_from, peer_features, has_card),
             parts: Parts::new(ep),
+            unprepared: Unprepared::default(),
+            has_card,
+            announced: VecDeque::new(),
             inflight: 0,
             fetches: 0,
             max_fetches,
@@ -227,9 +249,31 @@ impl UcxLink {
         parts: [&[u8]; 2],
         done: Option<Completion>,
     ) -> Result<()> {
+        if keep::is_whole_pages(parts[1].len() as u64) && self.is_inline(io, parts[0]) {
+            return self.copy_pages(core, io, header, parts, done);
+        }
         let mut bytes = [0; MAX_HEADER];
         let len = header.encode(&mut bytes);
         self.copy_message(core, io, &bytes[..len], parts, done)
+    }
+
+    fn is_inline(&self, io: &mut Io, head: &[u8]) -> bool {
+        self.has_card && io.worker_of(self.ep).is_some_and(|worker| MAX_HEADER + head.len() <= worker.max_header())
+    }
+
+    /// Sends a body of whole pages as the whole payload, which the receiver then copies straight into aligned memory.
+    #[inline(never)]
+    fn copy_pages(
+        &mut self,
+        core: &ConnCore,
+        io: &mut Io,
+        header: &FrameHeader,
+        [head, body]: [&[u8]; 2],
+        done: Option<Completion>,
+    ) -> Result<()> {
+        let (ep, header) = (self.ep, FrameHeader { place: HeadPlace::InHeader, ..*header });
+        let send = |worker: &mut Worker, header: &[u8], token| worker.send_copy(ep, header, [body, &[]], token);
+        self.with_head(core, io, &header, head, done, send).map(drop)
     }
 
     #[inline]
@@ -258,13 +302,32 @@ impl UcxLink {
         if mode == Mode::Rendezvous {
             core.shared.counters.rendezvous_sent.add(1);
         }
-        let ep = self.ep;
-        self.with_head(core, io, header, head, done, |worker, header, token| {
+        let (ep, len) = (self.ep, payload.as_slice().len() as u64);
+        let token = self.with_head(core, io, header, head, done, |worker, header, token| {
             worker.send_owned(ep, header, payload, mode, token)
-        })
+        })?;
+
+        if let (Some(token), Some(reads), Mode::Rendezvous) = (token, core.shared.card_reads.get(), mode) {
+            self.announced.push_back((token, len));
+            reads.on_announced(len);
+        }
+        Ok(())
     }
 
-    /// Lets `send` give UCX a message whose header is ours, followed by `head`.
+    /// Handles the end of the send with this token.
+    #[inline]
+    pub(crate) fn on_sent(&mut self, core: &ConnCore, token: u64) {
+        self.inflight -= 1;
+
+        let at = self.announced.iter().position(|(announced, _)| *announced == token);
+        if let (Some((_, len)), Some(reads)) =
+            (at.and_then(|at| self.announced.remove(at)), core.shared.card_reads.get())
+        {
+            reads.on_read(len);
+        }
+    }
+
+    /// Lets `send` give UCX a message whose header is ours, followed by `head`. Returns its token if it ends later.
     fn with_head(
         &mut self,
         core: &ConnCore,
@@ -273,7 +336,7 @@ impl UcxLink {
         head: &[u8],
         done: Option<Completion>,
         send: impl FnOnce(&mut Worker, &[u8], u64) -> Result<Sent>,
-    ) -> Result<()> {
+    ) -> Result<Option<u64>> {
         let mut fixed = [0; MAX_HEADER];
         let len = header.encode(&mut fixed);
         let mut bytes = [0; MAX_HEADER + MAX_INLINE];
@@ -283,7 +346,7 @@ impl UcxLink {
         core.shared.counters.ucx_messages_sent.add(1);
         let bytes = &bytes[..len + head.len()];
         let send = |worker: &mut Worker, token| send(worker, bytes, token);
-        start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
+        start_send(core, io, self.ep, done, send).inspect(|token| self.inflight += u32::from(token.is_some()))
     }
 
     /// Sends the head of frame `seq` before its body.
@@ -353,9 +416,8 @@ impl Outlet for UcxLink {
                 if mode == Mode::Eager && !is_lent && (2..=MAX_EAGER_PIECES).contains(&pieces.len()) =>
             {
                 let ep = self.ep;
-                self.with_head(core, io, &header, &inline, done, |worker, header, token| {
-                    worker.send_pieces(ep, header, pieces, token)
-                })
+                let send = |worker: &mut Worker, header: &[u8], token| worker.send_pieces(ep, header, pieces, token);
+                self.with_head(core, io, &header, &inline, done, send).map(drop)
             }
             body => self.own(core, io, &header, &inline, (gather(io, body)?, mode), done),
         }
@@ -390,6 +452,9 @@ impl Backend for UcxLink {
     }
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        if !self.unprepared.is_empty() {
+            self.fetch_prepared(io)?;
+        }
         self.retry_quota(core, io)?;
         send_queued(self, core, io)?;
         self.flush(core, io)
@@ -439,7 +504,8 @@ impl Backend for UcxLink {
                 Ok(())
             }
             (Held::Remote(body), Some(target)) => {
-                self.start_fetch(io, seq, body, target, UcxOp::FetchFor { connection: core.key, reply })
+                let op = UcxOp::FetchFor { connection: core.key, reply };
+                self.start_fetch(core, io, Fetch { seq, data: body, target, op })
             }
             (held, None) => {
                 self.refuse(io, held);
@@ -474,6 +540,7 @@ impl Backend for UcxLink {
             fail_operations(core, io, self.ep);
             self.lists.fail(&end_of(core));
             self.parts.fail(&end_of(core));
+            self.unprepared.fail(&end_of(core));
         }
         io.poller.remove(&*self.stream);
         io.sources.remove(self.source);

@@ -29,6 +29,12 @@ pub(crate) fn is_whole_pages(len: u64) -> bool {
     len > 0 && len % PAGE as u64 == 0
 }
 
+/// Copies data that may be a whole body, so that [`aligned`] need not copy it again.
+#[inline]
+pub(crate) fn copy_of_body(bytes: &[u8]) -> Option<Bytes> {
+    if is_whole_pages(bytes.len() as u64) { in_pool(bytes) } else { None }
+}
+
 /// Returns a received body, or its copy if it must begin on a page and does not.
 #[inline]
 pub(crate) fn aligned(body: Bytes) -> Bytes {

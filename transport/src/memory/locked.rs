@@ -32,6 +32,8 @@ pub(crate) enum Use {
     Region,
     /// Memory that the application sends from or receives into.
     Application,
+    /// The target of a fetch, which UCX 1.13 registers a second time.
+    Target,
 }
 
 /// How much memory may be locked, and how much is.
@@ -132,6 +134,8 @@ impl Budget {
             Use::Region => usable / 2,
             // A region serves many transfers, so some room is left for regions.
             Use::Application => usable / 8 * 3,
+            // It lasts for one fetch, and must fit next to the regions of a store.
+            Use::Target => usable / 4 * 3,
         };
         let mut spent = self.spent.lock();
         let total = spent.workers + spent.transfers + spent.foreign;

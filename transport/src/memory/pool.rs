@@ -14,6 +14,7 @@ use super::{
     cache::{Cache, Class, SizeClass, default_classes},
     denial::Denial,
     per_process::PerProcess,
+    prepare::{self, Preparation},
     quota::{Arriving, Charge, PoolStats, Purpose, Quota, QuotaExceeded},
     reclaim,
     region::{Handle, Region, Run},
@@ -209,21 +210,21 @@ impl Pool {
     }
 
     /// A pool that belongs to no dispatcher uses the registrar of the process.
-    fn registrar(&self) -> Option<&dyn Registrar> {
-        self.0.registrar.get().or(adopted::first_registrar()).map(|registrar| &**registrar)
+    fn registrar(&self) -> Option<&Arc<dyn Registrar>> {
+        self.0.registrar.get().or(adopted::first_registrar())
     }
 
     /// The device registration of `bytes`, if they were frozen from a buffer of any pool and its region is registered. A
     /// transfer must hold the value until its end.
     pub(crate) fn registration_of(&self, bytes: &[u8]) -> Option<Handle> {
         let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
-        registration::handle(&region, self.registrar()?, Use::of_kept(bytes, &region))
+        registration::handle(&region, &**self.registrar()?, Use::of_kept(bytes, &region))
     }
 
     /// Does the same for a part of a buffer that is about to receive.
     pub(crate) fn registration_for_receiving(&self, bytes: &[u8]) -> Option<Handle> {
         let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
-        registration::handle(&region, self.registrar()?, Use::Buffer)
+        registration::handle(&region, &**self.registrar()?, Use::Buffer)
     }
 }
 
@@ -316,9 +317,15 @@ impl PoolBuf {
         self.0.leave_quota();
     }
 
+    /// Has another thread register this buffer's region, if it needs that before a card can receive into it. That thread then calls
+    /// the function that `waker` makes.
+    pub(crate) fn prepare<W: FnOnce() + Send + 'static>(&self, waker: impl FnOnce() -> W) -> Option<Preparation> {
+        prepare::begin(self.0.run().region(), self.0.pool.registrar()?, waker)
+    }
+
     /// The device registration of this buffer's region. `None` if no device needs one, or the region cannot be pinned.
     pub(crate) fn registration(&self) -> Option<Handle> {
-        let find = || registration::handle(self.0.run().region(), self.0.pool.registrar()?, Use::Buffer);
+        let find = || registration::handle(self.0.run().region(), &**self.0.pool.registrar()?, Use::Buffer);
         self.0.handle.get_or_init(find).clone()
     }
 }

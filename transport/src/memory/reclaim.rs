@@ -5,7 +5,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Weak},
+    sync::{Arc, PoisonError, RwLock, Weak},
     thread::{self, Thread},
     time::{Duration, Instant},
 };
@@ -34,6 +34,9 @@ static STATE: PerProcess<Mutex<State>> = PerProcess::new(Mutex::default);
 
 /// Set when the process exits. The thread holds the lock while it may call UCX, whose own cleanup comes afterwards.
 static HAS_EXITED: PerProcess<Mutex<bool>> = PerProcess::new(Mutex::default);
+
+/// The same for the threads that prepare regions. They work at the same time, and must not wait for this one.
+static IS_EXITING: PerProcess<RwLock<bool>> = PerProcess::new(RwLock::default);
 
 /// Lets the thread trim a cache for as long as that exists.
 pub(super) fn watch(cache: &Arc<Cache>) {
@@ -67,13 +70,25 @@ pub(super) fn pause() -> MutexGuard<'static, bool> {
     HAS_EXITED.get().lock()
 }
 
-fn run() {
+/// Runs `work`, which may call UCX, unless the process is exiting. An exit waits for it.
+pub(super) fn unless_exiting<T>(work: impl FnOnce() -> T) -> Option<T> {
+    watch_exit();
+    let is_exiting = IS_EXITING.get().read().unwrap_or_else(PoisonError::into_inner);
+    (!*is_exiting).then(work)
+}
+
+fn watch_exit() {
     static AT_EXIT: OnceBool = OnceBool::new();
     extern "C" fn on_exit() {
         *HAS_EXITED.get().lock() = true;
+        *IS_EXITING.get().write().unwrap_or_else(PoisonError::into_inner) = true;
     }
     // SAFETY: `on_exit` is a function of this library that does not panic.
     AT_EXIT.get_or_init(|| unsafe { libc::atexit(on_exit) } == 0);
+}
+
+fn run() {
+    watch_exit();
     let (mut heap, mut next_tick) = (HeapTrim::default(), Instant::now() + TICK);
     heap.observe(region::usage().1);
     loop {

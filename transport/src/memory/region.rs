@@ -10,7 +10,10 @@ use std::{
     collections::BTreeMap,
     ops::Range,
     ptr::{self, NonNull},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -26,6 +29,9 @@ pub(super) const SHARED_UP_TO: usize = REGION / 3;
 
 /// [`Region::find_empty`] looks at so many of the longest free runs, because it holds the lock of the arena.
 const EMPTY_AMONG: usize = 64;
+
+/// Pages are faulted in by steps of this many bytes, because other threads cannot map memory or start during one.
+const FAULT_STEP: usize = 512 << 10;
 
 static ARENA: PerProcess<Mutex<Arena>> = PerProcess::new(Mutex::default);
 
@@ -75,6 +81,10 @@ pub(super) struct Region {
     len: usize,
     process: Process,
     pub(super) pinning: Mutex<Pinning>,
+    /// A thread holds that lock while a device registers the region.
+    pub(super) is_being_pinned: AtomicBool,
+    /// A card has been asked to receive into the region.
+    has_received: AtomicBool,
     /// An adopted region has this, and does not use `pinning`.
     pub(super) adoption: Option<Mutex<Adoption>>,
 }
@@ -93,7 +103,8 @@ impl Region {
     }
 
     fn at(base: NonNull<u8>, len: usize, adoption: Option<Mutex<Adoption>>) -> Self {
-        Self { base, len, process: Process::this(), pinning: Mutex::default(), adoption }
+        let (is_being_pinned, has_received) = Default::default();
+        Self { base, len, process: Process::this(), pinning: Mutex::default(), is_being_pinned, has_received, adoption }
     }
 
     /// Makes `memory` a region until [`disown`](Self::disown) is called. Returns `None` if it is empty, or lies in a region.
@@ -124,9 +135,26 @@ impl Region {
 
     /// A region in which nothing is lent or cached. Only its registration keeps such a region mapped.
     pub(super) fn find_empty() -> Option<Arc<Self>> {
-        let arena = ARENA.get().lock();
-        let mut long = arena.free.at_least(SHARED_UP_TO + 1).rev().take(EMPTY_AMONG);
-        long.find_map(|free| arena.regions.get(&free.start).filter(|region| region.len == free.len()).cloned())
+        ARENA.get().lock().empty_regions().next().cloned()
+    }
+
+    /// How many such regions there are.
+    pub(super) fn count_empty() -> usize {
+        ARENA.get().lock().empty_regions().count()
+    }
+
+    /// Notes that a card will receive into the region. Returns true the first time, unless the region is for a single run.
+    pub(super) fn begins_to_fill(&self) -> bool {
+        self.len == REGION && !self.has_received.load(Relaxed) && !self.has_received.swap(true, Relaxed)
+    }
+
+    /// Gives the region all of its pages. That does nothing before Linux 5.14, or if memory is short.
+    pub(super) fn fault_in(&self) {
+        for at in (0..self.len).step_by(FAULT_STEP).filter(|_| !cfg!(miri)) {
+            let len = FAULT_STEP.min(self.len - at);
+            // SAFETY: the pages are inside the mapping, and this changes none of their bytes.
+            let _ = unsafe { rustix::mm::madvise(self.base.add(at).as_ptr().cast(), len, Advice::LinuxPopulateWrite) };
+        }
     }
 
     fn address(&self) -> usize {
@@ -144,7 +172,7 @@ impl Region {
         NonNull::slice_from_raw_parts(self.base, self.len + if self.adoption.is_some() { 0 } else { system_page() })
     }
 
-    /// Takes the free runs of a region that has just lost its registration. Dropping them returns their pages.
+    /// Takes the free runs of a region that has pages, but no registration. Dropping them returns their pages.
     pub(super) fn take_free_runs(self: &Arc<Self>) -> Vec<Run> {
         let mut arena = ARENA.get().lock();
         let inside: Vec<_> = arena.free.within(self.address()..self.address() + self.len).collect();
@@ -193,6 +221,14 @@ pub(crate) fn is_adopted(bytes: &[u8]) -> bool {
     !bytes.is_empty() && Region::of(bytes).is_some_and(|region| region.adoption.is_some())
 }
 
+/// Returns true if `bytes` lie in a region that a device has registered.
+pub(crate) fn is_registered(bytes: &[u8]) -> bool {
+    Region::of(bytes).is_some_and(|region| match &region.adoption {
+        Some(adoption) => adoption.lock().attempts.iter().any(|attempt| attempt.handle.is_some()),
+        None => !region.is_being_pinned.load(Relaxed) && region.pinning.lock().handle.is_some(),
+    })
+}
+
 fn system_page() -> usize {
     rustix::param::page_size()
 }
@@ -211,6 +247,11 @@ impl Run {
         if let Some(run) = ARENA.get().lock().take(len) {
             return Some(run);
         }
+        Self::in_new_region(len)
+    }
+
+    /// Maps a region, and takes its first `len` bytes, which are whole pages.
+    pub(super) fn in_new_region(len: usize) -> Option<Self> {
         let size = if len <= SHARED_UP_TO { REGION } else { len.checked_next_multiple_of(system_page())? };
         let region = Arc::new(Region::map(size)?);
         let mut arena = ARENA.get().lock();
@@ -291,6 +332,11 @@ impl Arena {
     fn region_of(&self, addresses: Range<usize>) -> Option<&Arc<Region>> {
         let (_, region) = self.regions.range(..=addresses.start).next_back()?;
         (addresses.end <= region.address() + region.len).then_some(region)
+    }
+
+    fn empty_regions(&self) -> impl Iterator<Item = &Arc<Region>> {
+        let long = self.free.at_least(SHARED_UP_TO + 1).rev().take(EMPTY_AMONG);
+        long.filter_map(|free| self.regions.get(&free.start).filter(|region| region.len == free.len()))
     }
 
     /// Cuts a run from the shortest free one that is long enough.

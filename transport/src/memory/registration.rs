@@ -29,6 +29,9 @@ pub(super) const IDLE_TICKS: u64 = 15;
 /// After this many calls of [`tick`] without a transfer, a region gives way to any other. Two include one whole interval.
 pub(super) const QUIET_TICKS: u64 = 2;
 
+/// A spare region displaces another only if this many are registered. Among fewer, even the oldest may still be busy.
+const SPARE_DISPLACES_FROM: usize = 8;
+
 /// The registered regions, oldest first. No region is locked while this lock is held.
 static REGISTERED: PerProcess<Mutex<VecDeque<Arc<Region>>>> = PerProcess::new(Mutex::default);
 
@@ -62,9 +65,23 @@ impl Use {
     }
 }
 
+/// The number of the current tick.
+pub(super) fn now() -> u64 {
+    TICKS.load(Ordering::Relaxed)
+}
+
+/// Returns true if [`handle`] would register the region for a buffer, or wait for another thread that does.
+pub(super) fn is_due(region: &Region) -> bool {
+    if region.is_being_pinned.load(Ordering::Relaxed) {
+        return true;
+    }
+    let pinning = region.pinning.lock();
+    pinning.handle.is_none() && pinning.asked != Some(now())
+}
+
 /// The region's registration, which is made if necessary. The transfer must hold it until its end.
 pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: Use) -> Option<Handle> {
-    let now = TICKS.load(Ordering::Relaxed);
+    let now = now();
     let mut pinning = region.pinning.lock();
     if pinning.asked.is_none() {
         drop(pinning);
@@ -78,9 +95,7 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
     }
     let is_new = asked.is_none();
     loop {
-        // The region is mapped for as long as `REGISTERED` has it.
-        let memory = region.memory();
-        pinning.handle = fork::register_inheritable(memory, || registrar.register(memory)).map(Handle::from);
+        pinning.handle = pin(region, registrar);
         if let Some(handle) = pinning.handle.clone() {
             pinning.is_for_kept = !is_new && purpose != Use::Buffer;
             drop(pinning);
@@ -96,6 +111,24 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
             return pinning.handle.clone();
         }
     }
+}
+
+/// Registers a region that no transfer needs yet, if there is room for it.
+pub(super) fn add_spare(region: &Arc<Region>, registrar: &dyn Registrar) {
+    let make_room = || count() >= SPARE_DISPLACES_FROM && displace(true);
+    let Some(handle) = pin(region, registrar).or_else(|| make_room().then(|| pin(region, registrar))?) else { return };
+
+    *region.pinning.lock() = Pinning { handle: Some(handle), asked: Some(now()), is_for_kept: false };
+    REGISTERED.get().lock().push_back(region.clone());
+}
+
+/// The caller must put the region into [`REGISTERED`], which keeps it mapped.
+fn pin(region: &Region, registrar: &dyn Registrar) -> Option<Handle> {
+    let memory = region.memory();
+    region.is_being_pinned.store(true, Ordering::Relaxed);
+    let registration = fork::register_inheritable(memory, || registrar.register(memory));
+    region.is_being_pinned.store(false, Ordering::Relaxed);
+    registration.map(Handle::from)
 }
 
 /// Unpins one region for another, which `is_new` if this is the first attempt to register it. Returns `false` if none gives way.

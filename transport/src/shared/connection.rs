@@ -28,6 +28,7 @@ use crate::{
         info::{ConnectionInfo, Stall},
         panics,
         pieces::Pieces,
+        reads::CardReads,
         senders::Senders,
         wakers::Wakers,
     },
@@ -125,6 +126,8 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
+    /// Set before a connection opens on which RDMA cards read the bodies.
+    pub(crate) card_reads: OnceLock<Box<CardReads>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.
@@ -187,6 +190,7 @@ impl Shared {
             tell_bytes: AtomicU64::new((config.recv_window_bytes / 8).max(1)),
             counters: ConnectionCounters::default(),
             side_traffic: SideTraffic::default(),
+            card_reads: OnceLock::new(),
             max_direct_copy: AtomicU32::new(0),
             direct: OnceLock::new(),
             pieces: OnceLock::new(),

@@ -29,6 +29,9 @@ use crate::{
     memory::{Pool, Purpose},
 };
 
+/// With RDMA devices, UCX packs a longer payload from where it is, bytes. For a shorter one, that costs more than a second copy.
+const JOINED_UP_TO: usize = 2 << 10;
+
 impl Worker {
     /// Sends a small message. Copies the header and the payload, which is `parts` joined.
     ///
@@ -51,6 +54,10 @@ impl Worker {
         let buffer = &mut ours.buffer;
         let len = parts[0].len() + parts[1].len();
         buffer.reserve(len);
+        if len > JOINED_UP_TO && self.context().registry().is_some() {
+            // SAFETY: the operation has just begun with this header, and has room for the parts.
+            return unsafe { self.submit_borrowed(&target, op, header.len(), parts) };
+        }
         buffer.extend_from_slice(parts[0]);
         buffer.extend_from_slice(parts[1]);
         let memory = &raw mut buffer[header.len()..];
@@ -58,6 +65,31 @@ impl Worker {
         let payload = ours.describe(memory, &Access::Plain);
         // SAFETY: the payload is part of the operation.
         unsafe { self.submit(&target, op, header.len(), payload, len, Mode::Eager) }
+    }
+
+    /// Lets UCX pack `parts` into its own buffers. The operation takes a copy only if UCX cannot send all of them at once.
+    ///
+    /// # Safety
+    /// `op` comes from `begin`, and its buffer has a header of this length and room for the parts.
+    #[inline(never)]
+    unsafe fn submit_borrowed(
+        &mut self,
+        target: &Target,
+        op: NonNull<Op>,
+        header_len: usize,
+        parts: [&[u8]; 2],
+    ) -> Result<Sent, Error> {
+        let (spans, len) = (parts.map(|part| ptr::from_ref(part).cast_mut()), parts[0].len() + parts[1].len());
+        // SAFETY: the operation is unused until UCX gets it.
+        let data = unsafe { &mut *op.as_ptr() }.describe_for_copying(spans, self.context().copying);
+
+        // SAFETY: UCX packs only within this call and within later calls on this worker, and the operation has its own copy by then.
+        let sent = unsafe { self.submit(target, op, header_len, data, len, Mode::Eager) }?;
+        if sent == Sent::Pending {
+            // SAFETY: the operation stays in place until its end is taken from the queue, and no call into UCX is under way.
+            unsafe { &mut *op.as_ptr() }.keep_copy(parts);
+        }
+        Ok(sent)
     }
 
     /// Sends a header with a payload. The operation owns the payload until it ends, and copies it only if an RDMA device
@@ -342,6 +374,10 @@ impl Worker {
         token: u64,
     ) -> Result<(), (Error, Hold)> {
         let (core, len) = (self.core(), memory.len());
+        let access = match core.context.registry() {
+            Some(registry) => registry.for_target(memory, access),
+            None => access,
+        };
         let op = core.ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
         let ours = unsafe { &mut *op.as_ptr() };

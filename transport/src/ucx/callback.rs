@@ -17,6 +17,7 @@ use super::{
     queues::LENT_MAX,
     worker::{Core, Item},
 };
+use crate::memory::keep;
 
 /// Eager payloads up to this length, in bytes, are copied. Otherwise UCX lends a whole descriptor of 8 KiB, which costs
 /// two allocations and a return. Copying 2 KiB takes about 30 ns.
@@ -76,7 +77,8 @@ pub(super) unsafe extern "C" fn on_message(
     }
     // The pointer may be unaligned, so its bytes are only copied.
     // SAFETY: valid inside this call, by UCX's contract.
-    let data = crate::small::copy(unsafe { bytes(data, length) });
+    let data = unsafe { bytes(data, length) };
+    let data = keep::copy_of_body(data).unwrap_or_else(|| crate::small::copy(data));
     core.push(Item::Message { header, data, from });
     ucs_status_t::UCS_OK
 }

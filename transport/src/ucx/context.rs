@@ -16,7 +16,7 @@ use super::{
     capacity::{Capacity, pins_per_device},
     conf::{self, OwnFile},
     copying,
-    gids::PortAddress,
+    gids::{self, PortAddress},
     inspect::{self, UcxResource},
     lanes,
     mapping::{Access, Mapper},
@@ -266,7 +266,8 @@ impl Context {
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
         let copying = copying::datatype(ucx).map_err(no_library)?;
-        let handles = Handles::new(ucx, Mapper::new(ucx, handle, copying), needs(root, &resources, &queues, &chosen));
+        let needs = needs(ucx, root, &resources, &queues, &chosen);
+        let handles = Handles::new(ucx, Mapper::new(ucx, handle, copying), needs);
 
         let devices = resources.iter().map(|resource| resource.device.clone());
         let ports = Ports::new(root, states, &chosen, devices, scope.ports().is_empty());
@@ -434,13 +435,20 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
 }
 
 /// What memory must be registered for. `None` if no resource is on an RDMA device.
-fn needs(root: &Path, resources: &[UcxResource], queues: &Queues, settings: &conf::Written) -> Option<Needs> {
+fn needs(
+    ucx: &Ucx,
+    root: &Path,
+    resources: &[UcxResource],
+    queues: &Queues,
+    settings: &conf::Written,
+) -> Option<Needs> {
     let device = |resource: &UcxResource| {
         let (name, _port) = resource.device.split_once(':')?;
         Some(root.join("sys/class/infiniband").join(name)).filter(|path| path.exists())
     };
     let devices = resources.iter().filter_map(device).collect::<BTreeSet<_>>().len() as u64;
     let on_devices = resources.iter().filter(|resource| device(resource).is_some());
+    let gbit = on_devices.clone().map(|resource| gids::gbit_of(root, &resource.device)).min().unwrap_or(0);
     let worker_size = queues.worker_size(on_devices.map(|resource| (&*resource.transport, &*resource.device)));
 
     let each = pins_per_device(root, settings);
@@ -448,5 +456,7 @@ fn needs(root: &Path, resources: &[UcxResource], queues: &Queues, settings: &con
         pins: devices * each,
         worker_size: worker_size * each,
         for_eager: !queues.copy_eager_messages(),
+        pins_targets: !ucx.at_least(1, 14),
+        gbit,
     })
 }

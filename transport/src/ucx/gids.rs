@@ -84,6 +84,12 @@ pub(super) fn folder_of(root: &Path, port: &str) -> PathBuf {
     root.join("sys/class/infiniband").join(device).join("ports").join(number)
 }
 
+/// The rate of a port in whole Gb/s, or 0. The kernel writes it like `2.5 Gb/sec (1X SDR)`.
+pub(super) fn gbit_of(root: &Path, port: &str) -> u16 {
+    let rate = line(&folder_of(root, port).join("rate")).unwrap_or_default();
+    rate.split([' ', '.']).next().and_then(|rate| rate.parse().ok()).unwrap_or(0)
+}
+
 /// The value in a file of sysfs.
 pub(super) fn line(path: &Path) -> Option<String> {
     Some(std::fs::read_to_string(path).ok()?.trim().to_owned())

@@ -21,6 +21,8 @@ pub(super) enum Access {
     Region { memh: sys::ucp_mem_h, _region: Handle },
     /// By a handle for this operation.
     Single(Mapping),
+    /// As that access says, but UCX pins the memory once more, which the charge pays for.
+    PinnedTwice(Box<(Self, Charge)>),
     /// By copying, with this datatype.
     Copying(sys::ucp_datatype_t),
 }

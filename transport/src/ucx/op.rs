@@ -46,7 +46,7 @@ pub(crate) enum Payload {
 }
 
 impl Payload {
-    pub(super) fn as_slice(&self) -> &[u8] {
+    pub(crate) fn as_slice(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Pool(buf) => buf,
@@ -101,6 +101,7 @@ impl Op {
             Access::Copying(datatype) => return self.describe_for_copying([memory], *datatype),
             Access::Region { memh, .. } => *memh,
             Access::Single(mapping) => mapping.memh,
+            Access::PinnedTwice(twice) => return self.describe(memory, &twice.0),
         };
         (self.param.op_attr_mask, self.param.memh) = (PARAMETERS | sys::UCP_OP_ATTR_FIELD_MEMH, memh);
         memory.cast()
@@ -117,6 +118,17 @@ impl Op {
         self.spans.clear();
         self.spans.extend(spans);
         (&raw mut self.spans).cast()
+    }
+
+    /// Copies the `parts` that were described for copying to the end of the buffer, where UCX takes them from now on. The buffer must
+    /// have room for them, because UCX has the address of the header.
+    pub(super) fn keep_copy(&mut self, parts: [&[u8]; 2]) {
+        let (header_len, header) = (self.buffer.len(), self.buffer.as_ptr());
+        parts.into_iter().for_each(|part| self.buffer.extend_from_slice(part));
+        assert!(ptr::eq(header, self.buffer.as_ptr()), "the header of a send has moved");
+
+        self.spans.clear();
+        self.spans.push(&raw mut self.buffer[header_len..]);
     }
 }
 

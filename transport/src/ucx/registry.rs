@@ -37,6 +37,10 @@ pub(super) struct Needs {
     pub(super) worker_size: u64,
     /// True if UCX may register the payload of an eager message.
     pub(super) for_eager: bool,
+    /// True if UCX registers the target of each fetch, although it gets our registration. Versions before 1.14 do.
+    pub(super) pins_targets: bool,
+    /// The rate of the slowest port, Gb/s, or 0.
+    pub(super) gbit: u16,
 }
 
 /// The way of a transfer between its memory and UCX.
@@ -160,6 +164,39 @@ impl Registry {
         mapping.map_or_else(|| self.mapper.copying(), Access::Single)
     }
 
+    /// Charges the budget for what UCX pins by itself to fetch into `memory`. Without room for that, UCX must copy, because it aborts
+    /// the process if a device refuses.
+    pub(super) fn for_target(&self, memory: *const [u8], access: Access) -> Access {
+        let Some(budget) = self.budget.filter(|_| self.needs.pins_targets) else { return access };
+        if matches!(access, Access::Copying(_)) {
+            return access;
+        }
+
+        match budget.charge(Use::Target, self.pinned_by(memory)) {
+            Some(charge) => Access::PinnedTwice(Box::new((access, charge))),
+            None => {
+                memory::counters().fallback_copies.add_shared(1);
+                self.mapper.copying()
+            }
+        }
+    }
+
+    /// Returns true if each rendezvous costs a registration on the receiving side.
+    pub(crate) fn pins_targets(&self) -> bool {
+        self.needs.pins_targets
+    }
+
+    /// The rate of the slowest port, Gb/s. It is 0 if that is not known.
+    pub(crate) fn gbit(&self) -> u16 {
+        self.needs.gbit
+    }
+
+    /// The bytes that the kernel counts for a registration of `memory`.
+    fn pinned_by(&self, memory: *const [u8]) -> u64 {
+        let page = rustix::param::page_size();
+        (memory.addr() % page + memory.len()).next_multiple_of(page) as u64 * self.needs.pins
+    }
+
     /// Takes a registered buffer to copy `len` bytes through, if there is one.
     fn staged(&'static self, pool: &Pool, len: usize) -> Option<Route> {
         let buf = pool.get_for_staging(len)?;
@@ -182,10 +219,8 @@ impl Registry {
     }
 
     fn map_uncounted(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Mapping> {
-        let page = rustix::param::page_size();
-        let pinned = (memory.addr().get() % page + memory.len()).next_multiple_of(page) as u64;
         let charge = match self.budget {
-            Some(budget) => Some(budget.charge(purpose, pinned * self.needs.pins)?),
+            Some(budget) => Some(budget.charge(purpose, self.pinned_by(memory.as_ptr()))?),
             None => None,
         };
 
@@ -245,7 +280,7 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs = Needs { pins: 2, worker_size: 0, for_eager: true };
+        let needs = Needs { pins: 2, worker_size: 0, for_eager: true, pins_targets: true, gbit: 0 };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))
@@ -271,6 +306,19 @@ mod tests {
             assert_ne!(memh(first, &regions[0]).expect("it is registered"), added);
             assert_eq!(memh(second, &regions[0]), Some(added));
             assert_eq!(memh(second, &regions[1]), None);
+        }
+    }
+
+    #[test]
+    fn a_target_that_ucx_pins_by_itself_is_charged_or_else_copied() {
+        let registry = registry(16 << 20);
+        let memory = vec![7_u8; 2 << 20];
+        let fetch = || registry.for_target(&memory[..], Access::Plain);
+
+        for _ in 0..3 {
+            // Transfers may have 10.5 MiB, and each device pins the pages at both ends.
+            let fetches = [fetch(), fetch(), fetch()];
+            assert!(matches!(fetches, [Access::PinnedTwice(_), Access::PinnedTwice(_), Access::Copying(_)]));
         }
     }
 

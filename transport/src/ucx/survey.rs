@@ -88,8 +88,7 @@ impl UsablePort {
         Some(Self {
             address,
             prefix,
-            // `2.5 Gb/sec (1X SDR)`.
-            rate: value("rate").split([' ', '.']).next().and_then(|rate| rate.parse().ok()).unwrap_or(0),
+            rate: gids::gbit_of(root, name),
             numa_node: value("../../device/numa_node").parse().unwrap_or(0),
             cpus: value("../../device/local_cpulist").split(',').filter_map(range).collect(),
         })

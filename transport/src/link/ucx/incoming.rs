@@ -5,13 +5,12 @@ use bytes::Bytes;
 
 use crate::{
     Body, Error, ErrorKind, Frame, Result,
-    buffer::Target,
     link::{
         core::ConnCore,
         io::Io,
         receive::{self, Placed, Supply},
         ucx::workers::UcxOp,
-        ucx::{UcxLink, parts::Remote, start_fetch},
+        ucx::{UcxLink, parts::Remote, start_fetch, unprepared::Fetch},
     },
     memory::keep,
     proto::{
@@ -198,9 +197,11 @@ impl UcxLink {
                 target.write(&body);
                 deliver(core, seq, Frame::new(head, Body::arrived_in(target)))
             }
-            (Placed::Into(target), Held::Remote(rndv)) => {
-                self.start_fetch(io, seq, rndv, target, UcxOp::Fetch { connection, seq, head })
-            }
+            (Placed::Into(target), Held::Remote(rndv)) => self.start_fetch(
+                core,
+                io,
+                Fetch { seq, data: rndv, target, op: UcxOp::Fetch { connection, seq, head } },
+            ),
             (Placed::Later(id, frame), body) => {
                 self.held.insert(id, (seq, body));
                 deliver(core, seq, frame)
@@ -220,9 +221,21 @@ impl UcxLink {
         if self.no_room.len() > 1 { Ok(()) } else { self.retry_quota(core, io) }
     }
 
-    /// Starts to fetch data of frame `seq`. When all of it is in `target`, [`on_fetched`](Self::on_fetched) gets `op`.
-    pub(super) fn start_fetch(&mut self, io: &mut Io, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<()> {
+    /// Starts a fetch as soon as its target is registered. When all data is there, [`on_fetched`](Self::on_fetched) gets its `op`.
+    pub(super) fn start_fetch(&mut self, core: &ConnCore, io: &mut Io, fetch: Fetch) -> Result<()> {
         self.fetches += 1;
+        let has_devices = io.worker_of(self.ep).is_some_and(|worker| worker.context().registry().is_some());
+        let ready = if has_devices { self.unprepared.filter(core, fetch) } else { Some(fetch) };
+        ready.map_or(Ok(()), |fetch| self.fetch_now(io, fetch))
+    }
+
+    /// Starts the fetches whose targets have been registered meanwhile.
+    #[cold]
+    pub(super) fn fetch_prepared(&mut self, io: &mut Io) -> Result<()> {
+        self.unprepared.take_ready().into_iter().try_for_each(|(_preparation, fetch)| self.fetch_now(io, fetch))
+    }
+
+    fn fetch_now(&mut self, io: &mut Io, Fetch { seq, data, target, op }: Fetch) -> Result<()> {
         if !data.is_whole() || (target.is_list() && data.len > 0) {
             return self.parts.begin(io, seq, data, target, op);
         }
@@ -242,7 +255,7 @@ impl UcxLink {
             let has_head = matches!(waiting.fetch, UcxOp::Fetch { .. });
             match (self.memory.ask(core, io, waiting.rndv.len, has_head), waiting) {
                 (Supply::Buffer(buf), Waiting { seq, rndv, fetch }) => {
-                    self.start_fetch(io, seq, rndv, buf.into(), fetch)?
+                    self.start_fetch(core, io, Fetch { seq, data: rndv, target: buf.into(), op: fetch })?
                 }
                 (Supply::Never, Waiting { seq, rndv, fetch: UcxOp::Fetch { head, .. } }) => {
                     let frame = receive::skip(core, head, rndv.len);

@@ -29,6 +29,10 @@ pub(super) const JOINED: usize = 256 << 10;
 /// announcement would occupy a receive buffer of its UCX.
 const IN_FLIGHT: u32 = 8;
 
+/// If a card reads the parts in place, more are announced while all of the connection's have about this many bytes. That is at most
+/// 64 parts, for which the receiver has budgeted receive buffers (`ucx/queues.rs`).
+const READ_AHEAD: usize = 64 * part::LONG;
+
 /// A body whose parts are being sent. It counts as one send of its connection.
 pub(super) struct Sending {
     header: FrameHeader,
@@ -36,6 +40,8 @@ pub(super) struct Sending {
     /// What has not been announced. No piece is empty.
     pieces: VecDeque<Bytes>,
     in_flight: u32,
+    /// The connection may have this many parts in flight if they are like the last one.
+    ahead: u32,
     was_copied: bool,
     done: Option<Completion>,
 }
@@ -44,7 +50,7 @@ impl Sending {
     pub(super) fn new(header: FrameHeader, mut pieces: Vec<Bytes>, done: Option<Completion>) -> Self {
         pieces.retain(|piece| !piece.is_empty());
         let next = Part { offset: 0, total: pieces.iter().map(|piece| piece.len() as u64).sum() };
-        Self { header, next, pieces: pieces.into(), in_flight: 0, was_copied: false, done }
+        Self { header, next, pieces: pieces.into(), in_flight: 0, ahead: 0, was_copied: false, done }
     }
 
     /// Takes the body's first piece, if it has at most `room` bytes and would otherwise be a part of its own.
@@ -90,14 +96,15 @@ pub(crate) struct Lists {
     large: usize,
     /// The longest lead that the peer reads.
     max_lead: usize,
+    has_card: bool,
     sending: Vec<Sending>,
 }
 
 impl Lists {
-    pub(super) fn new(ep: EndpointId, rendezvous_from: u64, peer_features: u64) -> Self {
+    pub(super) fn new(ep: EndpointId, rendezvous_from: u64, peer_features: u64, has_card: bool) -> Self {
         let large = rendezvous_from.clamp(part::LONG as u64, JOINED as u64) as usize;
         let max_lead = if peer_features & part::LEAD_FEATURE == 0 { 0 } else { part::MAX_LEAD };
-        Self { ep, large, max_lead, sending: Vec::new() }
+        Self { ep, large, max_lead, has_card, sending: Vec::new() }
     }
 
     /// Gives up all bodies, and tells those who wait for them.
@@ -107,6 +114,9 @@ impl Lists {
 
     /// Sends the first part of a body, with the frame's `head` if that is inline.
     pub(super) fn begin(&mut self, core: &ConnCore, io: &mut Io, mut sending: Sending, head: &[u8]) -> Result<()> {
+        if let Some(reads) = core.shared.card_reads.get() {
+            reads.on_announced(sending.next.total);
+        }
         let sent = self.send_part(core, io, &mut sending, head);
         self.sending.push(sending);
         sent
@@ -123,10 +133,15 @@ impl Lists {
         let index = self.sending.iter().position(|sending| sending.header.seq == seq)?;
         let mut sending = self.sending.swap_remove(index);
         sending.in_flight -= 1;
-        while result.is_ok() && sending.in_flight < IN_FLIGHT && !sending.pieces.is_empty() {
+        let others: u32 = self.sending.iter().map(|other| other.in_flight).sum();
+        let has_room = |sending: &Sending| sending.in_flight < IN_FLIGHT.max(sending.ahead.saturating_sub(others));
+        while result.is_ok() && has_room(&sending) && !sending.pieces.is_empty() {
             result = self.send_part(core, io, &mut sending, &[]);
         }
         if result.is_err() || sending.in_flight == 0 {
+            if let Some(reads) = core.shared.card_reads.get() {
+                reads.on_read(sending.next.total);
+            }
             return Some((sending.done, result));
         }
         self.sending.push(sending);
@@ -146,7 +161,9 @@ impl Lists {
             memory::counters().list_copies.add_shared(1);
         }
         sending.header = part::later(&sending.header);
-        sending.next.offset += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        let len: usize = pieces.iter().map(Bytes::len).sum();
+        sending.next.offset += len as u64;
+        sending.ahead = if self.has_card && !is_copied { (READ_AHEAD / len.max(part::LONG)) as u32 } else { 0 };
         let payload = if is_copied { join(io, &pieces) } else { Payload::Bytes(pieces.pop().unwrap_or_default()) };
         core.shared.counters.rendezvous_sent.add(1);
         core.shared.counters.ucx_messages_sent.add(1);

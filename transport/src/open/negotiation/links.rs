@@ -90,11 +90,15 @@ impl Negotiation {
     pub(crate) fn open_ucx(self, cx: &mut Cx<'_>, ep: EndpointId, terms: Terms, is_ready_due: bool) -> Step {
         let tls = self.tls_info();
         let Socket { stream, source, inbox, .. } = self.socket;
-        let lanes = cx.io.worker_of(ep).map_or_else(String::new, |worker| worker.endpoint_info(ep));
+        let worker = cx.io.worker_of(ep).map(|worker| &*worker);
+        let lanes = worker.map_or_else(String::new, |worker| worker.endpoint_info(ep));
         let numbering = Numbering::new(terms.key, Some(terms.credit));
-        let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes));
+        let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes, worker));
         let (peer, local) = stream.addresses();
         let path = ucx::Path::new(&lanes, from, terms.supported_features);
+        if let Some(reads) = worker.and_then(|worker| path.card_reads(worker)) {
+            _ = cx.core.shared.card_reads.set(Box::new(reads));
+        }
         let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
         link.ready_due = is_ready_due;
         let info = opened::info(Transport::Ucx(lanes), terms.max_message, terms.max_head);
