@@ -3,6 +3,8 @@
 //! A side connection is only another path for frames. It has no calls, streams, identity or limits of its own, and its frames are
 //! treated like those of the main connection. Its copies, encryption and system calls happen on [dispatchers of their own](dispatchers).
 //!
+//! Over RDMA, most large frames need no copy, and stay on the main connection as far as [`pacing`] allows.
+//!
 //! A concurrent server offers one when it sees a large frame, and the client joins it with the offer's token. [`Sides`] has that
 //! protocol for both ends, [`Path`] chooses a connection for each frame of an outbox, and `docs/wire-format.md` has the bytes.
 //! This layer imports neither the client nor the server.
@@ -12,6 +14,7 @@ mod control;
 mod dispatchers;
 mod growth;
 mod idleness;
+mod pacing;
 mod path;
 mod set;
 mod tokens;

@@ -4,6 +4,7 @@
 //! [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the server's table of tokens.
 
 mod opening;
+mod paced;
 mod sending;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use ucrpc_transport::__private::{Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
+use self::paced::Paced;
 use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
@@ -76,6 +78,8 @@ struct State {
     retry_at: Instant,
     idleness: Idleness,
     traffic: Traffic,
+    /// Set by the first large frame that an RDMA card reads.
+    paced: Option<Paced>,
     /// The last reading of the periodic review, and when the next is due.
     usage: Option<Usage>,
     review_at: Instant,
@@ -105,6 +109,7 @@ impl State {
             retry_at: now,
             idleness: Idleness::new(now),
             traffic: Traffic::default(),
+            paced: None,
             usage: None,
             review_at: now,
             alive_at: now,
@@ -322,6 +327,7 @@ impl Sides {
         let Some(state) = locked.as_mut() else { return };
         state.phase = Phase::Ended;
         state.alarm = Alarm::default();
+        state.paced = None;
         self.drop_offer(state);
         let sides = std::mem::take(&mut state.sides);
         self.count_closed(sides.len());

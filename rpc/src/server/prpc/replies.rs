@@ -126,7 +126,7 @@ impl Replies {
         let is_alone = self.is_flushed();
         let fits = |_: &_| self.outbox.sender.refuses(&frame).is_none();
         let sides = self.streams.sides.as_ref().filter(fits);
-        let Some(sides) = sides.filter(|sides| sides.takes(frame.len(), is_alone)) else { return self.push(frame) };
+        let Some(sides) = sides.filter(|sides| sides.takes(&frame, is_alone)) else { return self.push(frame) };
         let new = || Box::new(Outbox::new(self.outbox.sender.clone(), Some(Path::unordered(sides.clone()))));
         let large = self.large.get_or_insert_with(new);
         let had_backlog = !large.is_empty();

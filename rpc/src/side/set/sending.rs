@@ -8,6 +8,7 @@ use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
 use crate::side::control::Control;
+use crate::side::pacing::Verdict;
 use crate::side::path::Route;
 
 /// Where the next frame of a route goes.
@@ -63,19 +64,23 @@ impl Sides {
     /// Notes a large frame that this side is about to send, and returns true if it should go to [`Self::send_unordered`]. That is so even
     /// while no side connection is open, because one may open while the frame waits. `is_alone` says that no other call of the
     /// connection is under way.
-    pub(crate) fn takes(&self, len: u64, is_alone: bool) -> bool {
+    pub(crate) fn takes(&self, frame: &Frame, is_alone: bool) -> bool {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
         // Only an offer tells a client that its server does not rely on the order of calls.
-        let takes = self.wants_side(state, len, is_alone) && (matches!(self.role, Role::Server(_)) || state.offers > 0);
+        let may_reorder = matches!(self.role, Role::Server(_)) || state.offers > 0;
+        let now = Instant::now();
+        let wants_side = self.wants_side(state, frame.len(), is_alone, now);
+
+        let takes = wants_side && may_reorder && !self.fits_at_once(state, frame, now);
         if !takes {
             state.traffic.expect_frame();
+            self.note_on_main(state, self.paced_len(frame), now);
         }
         takes
     }
 
-    fn wants_side(&self, state: &mut State, len: u64, is_alone: bool) -> bool {
-        let now = Instant::now();
+    fn wants_side(&self, state: &mut State, len: u64, is_alone: bool, now: Instant) -> bool {
         self.note_large_at(state, len, now);
         let is_alone = is_alone && self.main.queued().0 == 0;
         state.traffic.wants_side(len, is_alone, self.main.stats().frames_sent, now)
@@ -85,7 +90,7 @@ impl Sides {
     pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
-        let chosen = self.wants_side(state, len, true).then(|| state.least_loaded()).flatten();
+        let chosen = self.wants_side(state, len, true, Instant::now()).then(|| state.least_loaded()).flatten();
         // That is the fence, or else the stream's frame.
         state.traffic.expect_frame();
         let side = state.sides[chosen?].number;
@@ -117,8 +122,15 @@ impl Sides {
     pub(in crate::side) fn send(&self, route: &mut Route, mut frame: Frame) -> Result<(), SendError> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
+        let is_unordered = *route == Route::Unordered;
+        let verdict = if is_unordered { self.pace(state, &frame) } else { Verdict::Side };
         loop {
-            let (at, len) = match state.next(route) {
+            let next = match verdict {
+                Verdict::Main => Next::Main,
+                Verdict::Wait => Next::Wait,
+                Verdict::Side => state.next(route),
+            };
+            let (at, len) = match next {
                 Next::Side(at) => (at, frame.len()),
                 Next::Wait => return Err(SendError::Full(frame)),
                 Next::Main => break,
@@ -139,8 +151,11 @@ impl Sides {
         if !self.send_controls(state) {
             return Err(SendError::Full(frame));
         }
-        let sent = self.main.send_deferred(frame);
-        sent.inspect(|()| state.traffic.expect_frame())
+        let paced_len = self.paced_len(&frame).filter(|_| is_unordered);
+        self.main.send_deferred(frame)?;
+        state.traffic.expect_frame();
+        self.note_on_main(state, paced_len, Instant::now());
+        Ok(())
     }
 
     /// Sends a small frame on every connection, so that one copy arrives after all frames that were sent before. Returns false if one of
@@ -187,6 +202,9 @@ impl Sides {
     pub(in crate::side) fn poll_ready(&self, mut route: Route, cx: &mut Context<'_>) -> Poll<()> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
+        if let Some(window) = (route == Route::Unordered).then(|| self.poll_window(state, cx)).flatten() {
+            return window;
+        }
         let capacity = match state.next(&mut route) {
             Next::Main => self.main.poll_ready(cx).map(drop),
             Next::Side(at) => state.sides[at].connection.poll_ready(cx).map(drop),
