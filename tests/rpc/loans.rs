@@ -19,6 +19,7 @@ use ucrpc::{
 use crate::bed::{Bed, Case, cases};
 use crate::calls::bytes_of;
 use crate::certs::Authority;
+use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     loans_of_every_shape_arrive,
@@ -290,6 +291,10 @@ fn a_loan_of_a_region_waits_only_for_ucx(bed: &Bed) {
     /// Enough for a peer to do all that it can do alone.
     const TURNS: usize = 200;
     let (peers, data, region) = (Peers::new(bed, None), bytes_of(5, LEN), MemoryRegion::new(LEN).unwrap());
+    // Until another thread has registered the region, a device gets a copy, and the loan is back at once.
+    if bed.backend.lane.contains("verbs") {
+        eventually("the region is registered", || region.is_registered());
+    }
     let mut block = region.try_alloc(LEN).unwrap();
     block.copy_from_slice(&data);
     let loan = SendLoan::new(vec![block.freeze()]);

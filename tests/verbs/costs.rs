@@ -2,10 +2,10 @@
 //!
 //! The table has today's costs. A change that lowers one must lower it here too, and then it cannot come back unnoticed.
 
-use std::{ops::RangeInclusive, time::Duration};
+use std::ops::RangeInclusive;
 
 use libtest_mimic::Trial;
-use ucrpc::{Bytes, MemoryRegion, transport::ucx_report_so_far};
+use ucrpc::{Bytes, transport::ucx_report_so_far};
 
 use self::Shape::{Download, Field, Heap, Pages, Region};
 use crate::{
@@ -69,20 +69,25 @@ struct Row {
 
 #[rustfmt::skip]
 const TABLE: &[Row] = &[
-    Row { shape: Heap,     len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
-    Row { shape: Heap,     len: 8 * KIB,  trips: 2..=2,   sends: 3,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
+    Row { shape: Heap,     len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 2..=2, registrations: 0, fetches: 0 },
+    Row { shape: Heap,     len: 8 * KIB,  trips: 2..=2,   sends: 3,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 },
     Row { shape: Heap,     len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Heap,     len: 4 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Heap,     len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 1, fetches: 1 },
     Row { shape: Region,   len: 16 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
-    Row { shape: Pages,    len: 8 * MIB,  trips: 68..=84, sends: 257, reads: 128..=256, copies: 0..=0, registrations: 0, fetches: 128 },
-    Row { shape: Field,    len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=5, registrations: 0, fetches: 0 },
+    Row { shape: Pages,    len: 8 * MIB,  trips: 12..=16, sends: 257, reads: 128..=256, copies: 0..=0, registrations: 0, fetches: 128 },
+    Row { shape: Field,    len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 3..=4, registrations: 0, fetches: 0 },
     Row { shape: Field,    len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=4,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Field,    len: MIB,      trips: 8..=10,  sends: 7,   reads: 3..=12,    copies: 1..=1, registrations: 0, fetches: 3 },
-    Row { shape: Download, len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
+    Row { shape: Download, len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 2..=2, registrations: 0, fetches: 0 },
     Row { shape: Download, len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
 ];
+
+/// UCX 1.13 gets no rendezvous below 64 KiB, because it would register the target.
+#[rustfmt::skip]
+const EAGER_16_KIB: Row =
+    Row { shape: Region,   len: 16 * KIB, trips: 2..=2,   sends: 4,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 };
 
 impl Row {
     fn name(&self) -> String {
@@ -100,14 +105,7 @@ async fn payload(row: &Row) -> Bytes {
         return vec![MARK; row.len].into();
     }
 
-    let region = MemoryRegion::new(row.len).expect("memory");
-    let registration = async {
-        while !region.is_registered() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, registration).await.expect("the region is registered");
-
+    let region = store::registered_region(row.len).await;
     let mut buffer = region.take(0..row.len).await.expect("the whole region");
     buffer.fill(MARK);
     buffer.freeze()
@@ -145,6 +143,10 @@ async fn measure(client: &EchoClient, server: u32, shape: Shape, payload: &Bytes
     }
 }
 
+fn ucx_pins_targets() -> bool {
+    ucx_report_so_far().expect("UCX has started").library.expect("UCX is loaded").version < (1, 14, 0)
+}
+
 fn check(row: &Row, calls: &[Cost]) {
     let sorted = |count: fn(&Cost) -> u64| {
         let mut values: Vec<_> = calls.iter().map(count).collect();
@@ -160,8 +162,7 @@ fn check(row: &Row, calls: &[Cost]) {
     assert!(row.reads.contains(&median(|cost| cost.reads)), "reads: {calls:?}");
     assert!(row.copies.contains(&median(|cost| cost.copies)), "copies: {calls:?}");
 
-    let library = ucx_report_so_far().expect("UCX has started").library.expect("UCX is loaded");
-    let of_ucx = if library.version < (1, 14, 0) { row.fetches } else { 0 };
+    let of_ucx = if ucx_pins_targets() { row.fetches } else { 0 };
     assert_eq!(median(|cost| cost.registrations), row.registrations + of_ucx, "registrations: {calls:?}");
 }
 
@@ -172,6 +173,7 @@ pub async fn run(name: &str) {
     let (server, client) = store::start(&[], PATIENCE / 2).await;
     assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
 
+    let row = if row.len == 16 * KIB && ucx_pins_targets() { &EAGER_16_KIB } else { row };
     let payload = payload(row).await;
     if let Download = row.shape {
         client.echo(request(KEEP)).attachment(payload.clone()).await.expect("a call");

@@ -4,6 +4,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod bulk;
 mod checks;
 #[path = "../util/child.rs"]
 mod child;
@@ -22,13 +23,14 @@ fn main() -> ExitCode {
 
 fn trials() -> Vec<Trial> {
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
-    let all = [checks::trials(), costs::trials(), hosts::trials()].into_iter().flatten();
+    let all = [bulk::trials(), checks::trials(), costs::trials(), hosts::trials()].into_iter().flatten();
     all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
 }
 
 fn run(group: &str, case: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match group {
+        "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
         "store" => runtime.block_on(store::serve()),

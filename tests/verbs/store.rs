@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use ucrpc::{Bytes, CallContext, Channel, Server, Status, transport::ListenConfig};
+use ucrpc::{Bytes, CallContext, Channel, MemoryRegion, Server, Status, transport::ListenConfig};
 
 use self::{
     echo_client::EchoClient,
@@ -38,7 +38,7 @@ pub fn request(payload: impl Into<Bytes>) -> EchoRequest {
 }
 
 /// The only settings that differ: a busy machine may need longer for a handshake, and heartbeats would disturb the counts.
-fn connection(prove_timeout: Duration) -> ucrpc::transport::ConnectionConfig {
+pub fn connection(prove_timeout: Duration) -> ucrpc::transport::ConnectionConfig {
     let mut config = ucrpc::transport::ConnectionConfig::default();
     (config.connect_timeout, config.prove_timeout, config.keepalive) = (PATIENCE, prove_timeout, None);
     config
@@ -60,6 +60,18 @@ pub async fn start(environment: &[(&str, &str)], prove_timeout: Duration) -> (Pe
     let channel = channel.connect().await.expect("a connection");
     channel.connected().await.expect("a connection");
     (server, EchoClient::new(channel))
+}
+
+/// Makes a region, and waits until the card may use it. The process must have a connection over the card.
+pub async fn registered_region(len: usize) -> MemoryRegion {
+    let region = MemoryRegion::new(len).expect("memory");
+    let registration = async {
+        while !region.is_registered() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, registration).await.expect("the region is registered");
+    region
 }
 
 /// The lanes of the client's connection, or the reason for TCP.

@@ -2,6 +2,9 @@
 //!
 //! They start on demand, and use the buffer pools of the default dispatchers, so the process's quotas stay what they are. They never
 //! spin, because a core is better used for the copies themselves.
+//!
+//! They have the normal priority, so that a busy host does not starve transfers. A side connection has the queues and the window of any
+//! other, because smaller ones gain no measurable rate and would throttle a long link.
 
 use std::sync::Arc;
 

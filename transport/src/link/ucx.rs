@@ -65,7 +65,7 @@ const MAX_EAGER_PIECES: usize = 64;
 const MAX_UNREAD_CONTROL: u32 = 16 << 10;
 
 /// The body size, in bytes, from which rendezvous is used. It depends on the UCX lane (`docs/decisions.md` has the
-/// measurements), and on the `worker` of the endpoint.
+/// reason), and on the `worker` of the endpoint.
 pub(crate) fn rendezvous_from(lanes: &str, worker: Option<&Worker>) -> u64 {
     let pins_targets = worker.and_then(|worker| worker.context().registry()).is_some_and(|it| it.pins_targets());
     let verbs = ["rc_", "ud_", "dc_", "ib"].iter().any(|name| lanes.contains(name));

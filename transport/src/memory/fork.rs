@@ -15,6 +15,8 @@
 //!
 //! A child finds every lock as it was at the fork, perhaps taken by a thread that it does not have. So a global lock is either taken
 //! only under [`delay`], or lies in a [`PerProcess`]. A global value that is computed once uses `once_cell::race`, which has no lock.
+//!
+//! A child keeps the shared memory of its parent's connections mapped until it exits or runs another program.
 
 mod children;
 mod descriptors;

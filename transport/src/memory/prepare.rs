@@ -136,6 +136,12 @@ fn add_spares(registrar: &Arc<dyn Registrar>) {
     }
 }
 
+/// Returns true if no spare region is being prepared.
+#[cfg(all(test, not(loom)))]
+pub(super) fn is_idle() -> bool {
+    STATE.get().coming.load(std::sync::atomic::Ordering::SeqCst) == 0
+}
+
 /// Returns false if the job will not run.
 fn spawn(job: impl FnOnce() + Send + 'static) -> bool {
     reserve::allows_thread() && STATE.get().threads.spawn(job).is_ok()

@@ -1,5 +1,7 @@
 //! The pool from the quota down to the pages.
 
+mod preparing;
+
 use std::{
     any::Any,
     sync::{

@@ -93,7 +93,7 @@ pub enum HeadPlace {
     /// At the beginning of the payload: the first `head_len` bytes, or the whole payload if there is no `head_len`.
     #[default]
     InPayload,
-    /// After the frame header, within the header of the active message (only for rendezvous over UCX). Requires a
+    /// After the frame header, within the header of the active message (only over UCX). Requires a
     /// `head_len`.
     InHeader,
     /// In an earlier frame of [`Kind::Head`] with the same `seq`. `head_len` may repeat the length as a check.

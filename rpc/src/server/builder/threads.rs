@@ -35,6 +35,9 @@ impl ServerBuilder {
     /// Frames of up to about 1 MiB stay on the main connection while it carries nothing else and they come one at a time, because
     /// that saves two thread switches. So the first small call after a second of such traffic may wait for one of them.
     ///
+    /// Over RDMA, the frames of calls also stay if the port sends each within 70 us, which is 850 KiB at 100 Gb/s. About that much is in
+    /// flight, and small calls pass the others. They leave if the peer stops reading, or if more than 768 KiB of them need a copy.
+    ///
     /// A side connection does not count in [`ServerStats::connections`](crate::server::ServerStats::connections) or in the lists of
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
     ///

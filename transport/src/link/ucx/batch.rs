@@ -1,4 +1,6 @@
 //! The small frames that a connection over UCX has collected in this turn.
+//!
+//! Each send costs a work request on a card, or a system call over UCX's TCP. No frame waits for a timer, so a lone call leaves at once.
 
 use crate::{
     link::io::Io,

@@ -3,6 +3,8 @@
 //! Each fork passes on a shared, writable mapping of an empty file, the *witness*, which the parent then unmaps. The kernel refuses
 //! `F_SEAL_WRITE` while such a mapping exists. So sealing succeeds once the child and all its descendants have exited or executed
 //! another program, whichever descriptors they have closed.
+//!
+//! If the process has no descriptor to spare for a witness, the peer never gets those buffers back.
 
 use std::{
     ffi::c_void,

@@ -1,0 +1,93 @@
+//! Regions that other threads register.
+
+use std::{sync::mpsc, thread::ThreadId};
+
+use super::*;
+
+/// A device that may pin so many regions, and refuses the thread that stands for a dispatcher.
+struct Card {
+    most: usize,
+    dispatcher: ThreadId,
+    pinned: Arc<AtomicUsize>,
+}
+
+impl Registrar for Card {
+    fn register(&self, _: std::ptr::NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
+        assert_ne!(std::thread::current().id(), self.dispatcher);
+        self.pinned.fetch_update(SeqCst, SeqCst, |pinned| (pinned < self.most).then_some(pinned + 1)).ok()?;
+        Some(Box::new(Pinned(self.pinned.clone())))
+    }
+
+    fn id(&self) -> usize {
+        0
+    }
+}
+
+fn pool_on_card(most: usize) -> (Pool, Arc<AtomicUsize>) {
+    let (pool, pinned) = (without_classes(u64::MAX), Arc::<AtomicUsize>::default());
+    pool.set_registrar(Arc::new(Card { most, dispatcher: std::thread::current().id(), pinned: pinned.clone() }));
+    (pool, pinned)
+}
+
+/// Takes a quarter of a region, as a dispatcher would. Returns the buffer, and true if it has had to wait.
+fn receive(pool: &Pool) -> (PoolBuf, bool) {
+    let (buf, (woken, wake_ups)) = (pool.get(REGION / 4, Purpose::Receive).unwrap(), mpsc::channel());
+    let preparation = buf.prepare(|| move || woken.send(()).unwrap());
+    if let Some(preparation) = &preparation {
+        wake_ups.recv().unwrap();
+        assert!(preparation.is_done());
+    }
+    _ = buf.registration();
+    (buf, preparation.is_some())
+}
+
+fn wait_for(what: &str, is_true: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !is_true() {
+        assert!(Instant::now() < deadline, "{what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them() {
+    if !is_alone("preparing::a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them") {
+        return;
+    }
+    let ((pool, pinned), mut kept) = (pool_on_card(usize::MAX), Vec::new());
+    let mut fill_region = || {
+        let (buffers, waits): (Vec<_>, Vec<_>) = (0..4).map(|_| receive(&pool)).unzip();
+        kept.extend(buffers.into_iter().map(PoolBuf::freeze));
+        waits
+    };
+
+    assert_eq!([fill_region(), fill_region()], [[true, false, false, false]; 2]);
+    assert_eq!(pinned.load(SeqCst), 2, "steady traffic may need so many");
+
+    fill_region();
+    for _ in 0..10 {
+        wait_for("a spare region", || region::Region::count_empty() > 0 && prepare::is_idle());
+        assert_eq!(fill_region(), [false; 4]);
+    }
+    wait_for("the last spare region", prepare::is_idle);
+    assert!((14..=15).contains(&pinned.load(SeqCst)), "{pinned:?} regions for 13");
+
+    (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
+    wait_for("only the kept data is left", || (pinned.load(SeqCst), region::usage().0) == (0, 13 * REGION));
+}
+
+#[test]
+fn spare_regions_leave_a_small_budget_to_transfers() {
+    if !is_alone("preparing::spare_regions_leave_a_small_budget_to_transfers") {
+        return;
+    }
+    let (pool, _) = pool_on_card(1);
+    let keep = |_| {
+        let (buf, _) = receive(&pool);
+        assert!(buf.registration().is_some());
+        wait_for("the attempts to add spare regions", prepare::is_idle);
+        buf.freeze()
+    };
+    let kept: Vec<_> = (0..40).map(keep).collect();
+    assert_eq!(region::usage().0, kept.len() * REGION / 4, "a spare region without a registration is unmapped");
+}
