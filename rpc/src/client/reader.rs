@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use ucrpc_transport::__private::allow_rest;
+use ucrpc_transport::__private::{allow_rest, card_reads};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::answers::Answers;
@@ -37,12 +37,17 @@ pub(super) struct Reader {
     backpressure: Backpressure,
     /// True if the server was paused at the last poll.
     is_paused: bool,
+    /// Large requests may wait for the window of an RDMA connection.
+    is_paced: bool,
     /// Why it has stopped reading.
     end: Option<Status>,
 }
 
 impl Portable for Reader {
     fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>) {
+        if self.is_paced {
+            self.send_paced(cx);
+        }
         if self.end.is_some() || self.backpressure.poll(&self.conn.streams, cx).is_pending() {
             return;
         }
@@ -110,6 +115,7 @@ impl Portable for Reader {
         }
         drop(calls);
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
+        self.is_paced = lanes.contains(&Some(Lane::Side)) && card_reads(&self.conn.sender).is_some();
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
             due.into_iter().for_each(Waker::wake);
@@ -126,10 +132,16 @@ impl Portable for Reader {
 impl Reader {
     /// If the dispatcher stops before the task has started, dropping the reader ends the calls.
     pub(super) fn spawn(conn: Arc<Conn>, connection: Connection) {
-        let (alarm, backpressure) = Default::default();
+        let (answers, alarm, backpressure) = Default::default();
         let reader =
-            Self { conn, answers: Answers::default(), alarm, closing: None, backpressure, is_paused: false, end: None };
+            Self { conn, answers, alarm, closing: None, backpressure, is_paused: false, is_paced: false, end: None };
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
+    }
+
+    #[inline(never)]
+    fn send_paced(&mut self, cx: &mut Context<'_>) {
+        self.conn.send_queued(Lane::Side, cx);
+        self.is_paced = self.conn.calls().queue.has_frames(Lane::Side);
     }
 
     /// Returns true if only calls would need to know that the server is lost. A cluster needs to know that, and of a pause, before

@@ -270,7 +270,7 @@ impl Core {
         let Some(conn) = self.conns.get_mut(connection) else { return };
         let Some(link) = conn.state.link_mut() else { return };
         match link {
-            Link::Ucx(link) => link.on_sent(&conn.core, token),
+            Link::Ucx(link) => link.on_sent(&mut conn.core, token),
             Link::Cm(link) => link.on_sent(token),
             _ => return,
         }

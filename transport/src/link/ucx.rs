@@ -316,14 +316,12 @@ impl UcxLink {
 
     /// Handles the end of the send with this token.
     #[inline]
-    pub(crate) fn on_sent(&mut self, core: &ConnCore, token: u64) {
+    pub(crate) fn on_sent(&mut self, core: &mut ConnCore, token: u64) {
         self.inflight -= 1;
 
         let at = self.announced.iter().position(|(announced, _)| *announced == token);
-        if let (Some((_, len)), Some(reads)) =
-            (at.and_then(|at| self.announced.remove(at)), core.shared.card_reads.get())
-        {
-            reads.on_read(len);
+        if let Some((_, len)) = at.and_then(|at| self.announced.remove(at)) {
+            on_body_read(core, len);
         }
     }
 
@@ -558,6 +556,13 @@ impl Backend for UcxLink {
 pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
     let (Some(engine), end) = (io.engine_of(ep), end_of(core)) else { return };
     engine.fail_ops(core.key, &end);
+}
+
+/// Notes that the peer has read or refused a body of `len` bytes, if a card does that.
+fn on_body_read(core: &mut ConnCore, len: u64) {
+    if core.shared.card_reads.get().is_some_and(|reads| reads.on_read(len)) {
+        core.wake_reader();
+    }
 }
 
 fn end_of(core: &ConnCore) -> Error {

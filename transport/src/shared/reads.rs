@@ -1,26 +1,21 @@
 //! The bodies that a peer's RDMA card has yet to read from this process. Later frames of their connection arrive behind them.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    task::Waker,
-};
-
-use atomic_waker::AtomicWaker;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::{Body, Frame, memory, proto::part};
 
-/// The rendezvous sends of one connection over RDMA. Only its loop changes the count.
+/// The rendezvous sends of one connection over RDMA. Only the thread that runs its loop changes this.
 #[derive(Debug)]
 pub struct CardReads {
     gbit: u16,
     rendezvous_from: u64,
     bytes: AtomicU64,
-    waiter: AtomicWaker,
+    is_awaited: AtomicBool,
 }
 
 impl CardReads {
     pub(crate) fn new(gbit: u16, rendezvous_from: u64) -> Self {
-        Self { gbit, rendezvous_from, bytes: AtomicU64::new(0), waiter: AtomicWaker::new() }
+        Self { gbit, rendezvous_from, bytes: AtomicU64::new(0), is_awaited: AtomicBool::new(false) }
     }
 
     /// The rate of the local port, Gb/s. It is 0 if the port does not say.
@@ -30,12 +25,13 @@ impl CardReads {
 
     /// Bytes of the bodies that have been announced, and that the peer has neither read nor refused.
     pub fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
+        self.bytes.load(Relaxed)
     }
 
-    /// Wakes `waker` when the next body has been read. It replaces the previous one. Look at [`Self::bytes`] afterwards.
-    pub fn register(&self, waker: &Waker) {
-        self.waiter.register(waker);
+    /// Lets the connection's protocol ask for a call of its `read` when the next body has been read. A waker would take the loop away
+    /// from a caller that has borrowed it.
+    pub fn await_next(&self) {
+        self.is_awaited.store(true, Relaxed);
     }
 
     /// Returns true if the frame's body is sent by rendezvous, and so counts in [`Self::bytes`].
@@ -56,12 +52,12 @@ impl CardReads {
     }
 
     pub(crate) fn on_announced(&self, len: u64) {
-        self.bytes.fetch_add(len, Ordering::Relaxed);
+        self.bytes.fetch_add(len, Relaxed);
     }
 
-    pub(crate) fn on_read(&self, len: u64) {
-        // The waker's own atomic orders this before the waiter's next look.
-        self.bytes.fetch_sub(len, Ordering::Relaxed);
-        self.waiter.wake();
+    /// Returns true if the protocol has asked to know.
+    pub(crate) fn on_read(&self, len: u64) -> bool {
+        self.bytes.fetch_sub(len, Relaxed);
+        self.is_awaited.swap(false, Relaxed)
     }
 }

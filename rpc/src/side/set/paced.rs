@@ -68,16 +68,18 @@ impl Sides {
     }
 
     /// Ready when the first frame of the queue is worth another try. `None` if its last verdict was a side connection.
+    ///
+    /// Only the reader of the main connection may call this. It learns of room in the window by a call of its `read`, and not by `cx`.
     pub(super) fn poll_window(&self, state: &mut State, cx: &mut Context<'_>) -> Option<Poll<()>> {
         match state.paced.as_ref()?.last {
             Verdict::Side => None,
             Verdict::Main => Some(self.main.poll_ready(cx).map(drop)),
             Verdict::Wait => {
-                card_reads(&self.main)?.register(cx.waker());
-                let (_, paced) = self.paced(state, Instant::now())?;
+                let (reads, paced) = self.paced(state, Instant::now())?;
                 if !paced.pacing.is_full() {
                     return Some(Poll::Ready(()));
                 }
+                reads.await_next();
                 Some(paced.alarm.poll(&self.main.dispatcher(), paced.pacing.overdue_at(), cx))
             }
         }

@@ -10,6 +10,7 @@ use crate::{
     link::{
         core::ConnCore,
         io::Io,
+        ucx::on_body_read,
         ucx::workers::{UcxOp, gone},
     },
     memory::{self, Purpose},
@@ -125,7 +126,7 @@ impl Lists {
     /// Handles the end of a part of frame `seq`. If that ends the send, successfully or not, returns who waits for it and the result.
     pub(crate) fn on_part_sent(
         &mut self,
-        core: &ConnCore,
+        core: &mut ConnCore,
         io: &mut Io,
         seq: u32,
         mut result: Result<()>,
@@ -139,9 +140,7 @@ impl Lists {
             result = self.send_part(core, io, &mut sending, &[]);
         }
         if result.is_err() || sending.in_flight == 0 {
-            if let Some(reads) = core.shared.card_reads.get() {
-                reads.on_read(sending.next.total);
-            }
+            on_body_read(core, sending.next.total);
             return Some((sending.done, result));
         }
         self.sending.push(sending);
