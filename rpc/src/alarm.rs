@@ -20,6 +20,11 @@ impl Alarm {
         self.sleep.as_ref().is_some_and(|(armed, _)| *armed <= at)
     }
 
+    /// Returns true if the timer is set for a time after `now`.
+    pub(crate) fn is_ahead(&self, now: Instant) -> bool {
+        self.sleep.as_ref().is_some_and(|(armed, _)| *armed > now)
+    }
+
     /// Ready at `at`, or when the dispatcher has stopped. Never ready for `None`.
     #[inline]
     pub(crate) fn poll(&mut self, dispatcher: &Dispatcher, at: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {

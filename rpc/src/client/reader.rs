@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
 use bytes::{Buf, Bytes};
-use ucrpc_transport::__private::{allow_rest, card_reads};
+use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::answers::Answers;
@@ -46,7 +46,7 @@ pub(super) struct Reader {
 impl Portable for Reader {
     fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>) {
         if self.is_paced {
-            self.send_paced(cx);
+            self.conn.send_queued(Lane::Side, cx);
         }
         if self.end.is_some() || self.backpressure.poll(&self.conn.streams, cx).is_pending() {
             return;
@@ -115,7 +115,7 @@ impl Portable for Reader {
         }
         drop(calls);
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
-        self.is_paced = lanes.contains(&Some(Lane::Side)) && card_reads(&self.conn.sender).is_some();
+        self.is_paced = self.conn.streams.sides.as_ref().is_some_and(|sides| sides.is_pacing());
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
             due.into_iter().for_each(Waker::wake);
@@ -136,12 +136,6 @@ impl Reader {
         let reader =
             Self { conn, answers, alarm, closing: None, backpressure, is_paused: false, is_paced: false, end: None };
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
-    }
-
-    #[inline(never)]
-    fn send_paced(&mut self, cx: &mut Context<'_>) {
-        self.conn.send_queued(Lane::Side, cx);
-        self.is_paced = self.conn.calls().queue.has_frames(Lane::Side);
     }
 
     /// Returns true if only calls would need to know that the server is lost. A cluster needs to know that, and of a pause, before

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const WIRE_TIME: Duration = Duration::from_micros(70);
 
 /// It has at most what the peer has lately read in this time. A peer that wakes up, or works in batches, needs longer than the wire.
-const PEER_TIME: Duration = Duration::from_micros(200);
+const PEER_TIME: Duration = Duration::from_micros(400);
 
 /// The window for frames that the dispatcher copies. It copies so many bytes in about [`WIRE_TIME`].
 const COPIED_WINDOW: u64 = 768 << 10;
@@ -259,7 +259,7 @@ mod tests {
         for real_gbit in [40, 100, 200] {
             let outcome = simulate(Load { real_gbit, ..load(400, 32, 256 * KIB) }, 50_000);
             assert!(outcome.on_side == 0 && outcome.used > 0.95, "{real_gbit}: {outcome:?}");
-            assert!(outcome.longest_wait < 2 * PEER_TIME, "{real_gbit}: {outcome:?}");
+            assert!(outcome.longest_wait < PEER_TIME + 2 * WIRE_TIME, "{real_gbit}: {outcome:?}");
         }
     }
 

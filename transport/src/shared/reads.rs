@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 use crate::{Body, Frame, memory, proto::part};
 
-/// The rendezvous sends of one connection over RDMA. Only the thread that runs its loop changes this.
+/// The rendezvous sends of one connection over RDMA. Only the thread that runs its loop changes the count.
 #[derive(Debug)]
 pub struct CardReads {
     gbit: u16,
@@ -28,8 +28,8 @@ impl CardReads {
         self.bytes.load(Relaxed)
     }
 
-    /// Lets the connection's protocol ask for a call of its `read` when the next body has been read. A waker would take the loop away
-    /// from a caller that has borrowed it.
+    /// Asks for a call of the protocol's `read` when the next body has been read. A waker would take the loop away from a caller that
+    /// has borrowed it. Another thread than the loop's may ask just too late, so it needs a timer as well.
     pub fn await_next(&self) {
         self.is_awaited.store(true, Relaxed);
     }

@@ -1,7 +1,7 @@
 //! Applies [`Pacing`] to the large frames of calls, if an RDMA card reads them.
 
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::{CardReads, card_reads};
 use ucrpc_transport::Frame;
@@ -9,6 +9,10 @@ use ucrpc_transport::Frame;
 use super::{Sides, State};
 use crate::alarm::Alarm;
 use crate::side::pacing::{Pacing, Source, Verdict};
+
+/// The reader looks at a window that stays full this long after it is overdue, unless a frame makes it look sooner. The timer takes
+/// the loop away from a caller that has borrowed it, so it should be rare.
+const TIMER_SLACK: Duration = Duration::from_millis(3);
 
 pub(super) struct Paced {
     pacing: Pacing,
@@ -50,7 +54,23 @@ impl Sides {
         let now = Instant::now();
         let Some((reads, paced)) = self.paced(state, now) else { return Verdict::Side };
         paced.last = paced.judge(reads, frame, now);
+        if paced.last == Verdict::Wait {
+            reads.await_next();
+        }
         paced.last
+    }
+
+    /// Returns true if frames have lately waited for the window, and its timer will still wake the reader of the main connection.
+    pub(crate) fn is_pacing(&self) -> bool {
+        let is_ahead = |paced: &Paced| paced.alarm.is_ahead(Instant::now());
+        card_reads(&self.main).is_some()
+            && self.state.lock().as_ref().and_then(|it| it.paced.as_ref()).is_some_and(is_ahead)
+    }
+
+    /// Returns true if the first frame of the queue waits for the window, and the reader needs no wake-up to send it.
+    pub(crate) fn awaits_window(&self) -> bool {
+        let is_awaited = |paced: &Paced| paced.last == Verdict::Wait && paced.alarm.is_ahead(Instant::now());
+        self.state.lock().as_ref().and_then(|state| state.paced.as_ref()).is_some_and(is_awaited)
     }
 
     /// The bytes of a frame that count against the window, if any do.
@@ -69,18 +89,18 @@ impl Sides {
 
     /// Ready when the first frame of the queue is worth another try. `None` if its last verdict was a side connection.
     ///
-    /// Only the reader of the main connection may call this. It learns of room in the window by a call of its `read`, and not by `cx`.
+    /// The reader of the main connection learns of room in the window by a call of its `read`. Only the timer wakes `cx`.
     pub(super) fn poll_window(&self, state: &mut State, cx: &mut Context<'_>) -> Option<Poll<()>> {
         match state.paced.as_ref()?.last {
             Verdict::Side => None,
             Verdict::Main => Some(self.main.poll_ready(cx).map(drop)),
             Verdict::Wait => {
-                let (reads, paced) = self.paced(state, Instant::now())?;
+                let (_, paced) = self.paced(state, Instant::now())?;
                 if !paced.pacing.is_full() {
                     return Some(Poll::Ready(()));
                 }
-                reads.await_next();
-                Some(paced.alarm.poll(&self.main.dispatcher(), paced.pacing.overdue_at(), cx))
+                let at = paced.pacing.overdue_at().map(|at| at + TIMER_SLACK);
+                Some(paced.alarm.poll(&self.main.dispatcher(), at, cx))
             }
         }
     }
