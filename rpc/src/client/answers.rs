@@ -1,6 +1,7 @@
-//! The plain responses of one read. Their attempts leave the table together, so the reader takes its lock once, and does not compete
+//! The responses of one read. Their attempts leave the table together, so the reader takes its lock once, and does not compete
 //! for it with the callers that it has just woken.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::task::Waker;
 
@@ -14,24 +15,35 @@ use crate::moves::fill;
 struct Response {
     id: i64,
     frame_len: u64,
-    message: Bytes,
+    /// `None` unless the response is plain.
+    message: Option<Bytes>,
     /// Set once the attempt has left the table.
     mailbox: Option<MailSender>,
 }
 
 #[derive(Default)]
-pub(super) struct Answers(Vec<Response>);
+pub(super) struct Answers {
+    responses: Vec<Response>,
+    /// The answers of the responses that are not plain, in their order. They are too large to move them for every response.
+    others: VecDeque<Answer>,
+}
 
 impl Answers {
     #[inline(always)]
-    pub(super) fn push(&mut self, id: i64, message: Bytes, frame_len: u64) {
-        self.0.push(Response { id, frame_len, message, mailbox: None });
+    pub(super) fn push_plain(&mut self, id: i64, message: Bytes, frame_len: u64) {
+        self.responses.push(Response { id, frame_len, message: Some(message), mailbox: None });
+    }
+
+    #[inline]
+    pub(super) fn push(&mut self, id: i64, answer: Answer, frame_len: u64) {
+        self.responses.push(Response { id, frame_len, message: None, mailbox: None });
+        self.others.push_back(answer);
     }
 
     /// Completes the attempts, in the order of their responses.
     #[inline]
     pub(super) fn deliver(&mut self, conn: &Conn) {
-        if !self.0.is_empty() {
+        if !self.responses.is_empty() {
             self.deliver_some(conn);
         }
     }
@@ -39,7 +51,7 @@ impl Answers {
     #[inline(never)]
     fn deliver_some(&mut self, conn: &Conn) {
         let mut calls = conn.calls();
-        for response in &mut self.0 {
+        for response in &mut self.responses {
             match calls.remove(response.id) {
                 Some(mailbox) => _ = fill(&mut response.mailbox, mailbox),
                 None => conn.count_stray_response(),
@@ -47,30 +59,42 @@ impl Answers {
         }
         drop(calls);
 
-        if self.0.len() > 1 && self.send_together(conn) {
+        if self.responses.len() > 1 && self.send_together(conn) {
             return;
         }
-        Undelivered(self.0.drain(..)).send(Waker::wake);
+        self.undelivered().send(Waker::wake);
     }
 
     /// Returns false if each caller should be woken at once.
     #[inline(never)]
     fn send_together(&mut self, conn: &Conn) -> bool {
         let Some(mut batch) = wake_batch(&conn.sender) else { return false };
-        Undelivered(self.0.drain(..)).send(|waker| batch.push(waker));
+        self.undelivered().send(|waker| batch.push(waker));
         true
+    }
+
+    #[inline(always)]
+    fn undelivered(&mut self) -> Undelivered<'_> {
+        Undelivered { responses: self.responses.drain(..), others: &mut self.others }
     }
 }
 
 /// A caller's waker may panic. The attempts behind it have left the table, so nobody else would ever end them.
-struct Undelivered<'a>(std::vec::Drain<'a, Response>);
+struct Undelivered<'a> {
+    responses: std::vec::Drain<'a, Response>,
+    others: &'a mut VecDeque<Answer>,
+}
 
 impl Undelivered<'_> {
     #[inline(always)]
     fn send(&mut self, mut wake: impl FnMut(Waker)) {
-        for Response { frame_len, message, mailbox, .. } in &mut self.0 {
-            if let Some(mailbox) = mailbox {
-                mailbox.send_with((Answer::Plain(message), frame_len), &mut wake);
+        for Response { frame_len, message, mailbox, .. } in &mut self.responses {
+            if let Some(message) = message {
+                if let Some(mailbox) = mailbox {
+                    mailbox.send_with((Answer::Plain(message), frame_len), &mut wake);
+                }
+            } else if let (Some(answer), Some(mailbox)) = (self.others.pop_front(), mailbox) {
+                mailbox.send_with((answer, frame_len), &mut wake);
             }
         }
     }
@@ -79,7 +103,7 @@ impl Undelivered<'_> {
 impl Drop for Undelivered<'_> {
     #[inline]
     fn drop(&mut self) {
-        while self.0.len() > 0 {
+        while self.responses.len() > 0 {
             // The first panic ends the connection. Another one must not end the process.
             _ = catch_unwind(AssertUnwindSafe(|| self.send(Waker::wake)));
         }

@@ -56,14 +56,12 @@ impl Portable for Reader {
                 if let Some(plain) = self.conn.decode_plain(&head) {
                     let len = head.len() as u64;
                     head.advance(plain.message_at);
-                    self.answers.push(plain.correlation_id, head, len);
+                    self.answers.push_plain(plain.correlation_id, head, len);
                     continue;
                 }
-                self.answers.deliver(&self.conn);
-                self.conn.on_head(head, &mut self.backpressure)
+                self.conn.on_head(head, &mut self.answers, &mut self.backpressure)
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
-                self.answers.deliver(&self.conn);
-                self.conn.on_any_frame(frame, &mut self.backpressure)
+                self.conn.on_any_frame(frame, &mut self.answers, &mut self.backpressure)
             } else {
                 self.answers.deliver(&self.conn);
                 // The last answer may have come.
@@ -73,12 +71,13 @@ impl Portable for Reader {
                 return;
             };
             if let Err(status) = handled {
+                self.answers.deliver(&self.conn);
                 self.conn.sender.abort();
                 self.end = Some(status);
                 return cx.waker().wake_by_ref();
             }
             if self.backpressure.poll(&self.conn.streams, cx).is_pending() {
-                return;
+                return self.answers.deliver(&self.conn);
             }
         }
         self.answers.deliver(&self.conn);
@@ -192,14 +191,16 @@ async fn close(conn: Arc<Conn>) {
 
 /// Reads a side connection on its own dispatcher, so that a large response does not interrupt whoever runs the main one.
 fn read_side(conn: Arc<Conn>, number: u64) -> impl Future<Output = ()> {
-    let mut backpressure = Backpressure::default();
+    let (mut answers, mut backpressure) = (Answers::default(), Backpressure::default());
     poll_fn(move |cx| {
         let Some(sides) = &conn.streams.sides else { return Poll::Ready(()) };
         for _ in 0..FRAMES_PER_TURN {
             ready!(backpressure.poll(&conn.streams, cx));
             let Some(frame) = ready!(sides.poll_frame(Some(number), cx)) else { return Poll::Ready(()) };
             // A caller's waker may panic. Nobody would read on then, so the connection ends, as with a panic in its own reader.
-            let handled = catch_unwind(AssertUnwindSafe(|| conn.on_any_frame(frame, &mut backpressure)));
+            let handled = catch_unwind(AssertUnwindSafe(|| {
+                conn.on_any_frame(frame, &mut answers, &mut backpressure).map(|()| answers.deliver(&conn))
+            }));
             if !matches!(handled, Ok(Ok(()))) {
                 conn.sender.abort();
                 return Poll::Ready(());
@@ -214,16 +215,22 @@ fn read_side(conn: Arc<Conn>, number: u64) -> impl Future<Output = ()> {
     })
 }
 
+/// The answer in a response joins `answers`. Any other frame delivers those first, so that it takes effect after them.
 impl Conn {
     /// Handles a frame that may have a body.
     #[inline(never)]
-    fn on_any_frame(&self, Frame { head, body }: Frame, backpressure: &mut Backpressure) -> Result<(), Status> {
+    fn on_any_frame(
+        &self,
+        Frame { head, body }: Frame,
+        answers: &mut Answers,
+        backpressure: &mut Backpressure,
+    ) -> Result<(), Status> {
         if let Body::InList(len) = body {
-            self.on_listed(&head, len as usize);
+            self.on_listed(&head, len as usize, answers);
             return Ok(());
         }
         let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"))?;
-        self.on_frame(head, body, backpressure)
+        self.on_frame(head, body, answers, backpressure)
     }
 
     /// The first response is never taken for a plain one, because it [says something](Self::note) about the server.
@@ -234,12 +241,13 @@ impl Conn {
 
     /// Handles a frame without a body that is no plain response.
     #[inline(never)]
-    fn on_head(&self, mut head: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+    fn on_head(&self, mut head: Bytes, answers: &mut Answers, backpressure: &mut Backpressure) -> Result<(), Status> {
         let Some(plain) = PlainStreamFrame::decode(&head, &self.limits) else {
-            return self.on_frame(head, Bytes::new(), backpressure);
+            return self.on_frame(head, Bytes::new(), answers, backpressure);
         };
         let len = head.len() as u64;
         head.advance(plain.data_at);
+        answers.deliver(self);
         self.on_stream_frame(&plain.meta, head, len, backpressure);
         Ok(())
     }
@@ -254,7 +262,13 @@ impl Conn {
 
     /// Handles a frame. An error closes the connection.
     #[inline(never)]
-    fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+    fn on_frame(
+        &self,
+        head: Bytes,
+        body: Bytes,
+        answers: &mut Answers,
+        backpressure: &mut Backpressure,
+    ) -> Result<(), Status> {
         let (mut meta, len) = (Meta::default(), (head.len() + body.len()) as u64);
         let incoming = decode_head_inline(&head, body.len(), &self.limits, &mut meta).map_err(bad_response)?;
         let id = meta.correlation_id;
@@ -263,15 +277,17 @@ impl Conn {
                 drop(meta);
                 let (message, attachment) = split_payload(head, body, layout);
                 let response = Decoded::new(message, self.receive_buffers.copy_in(id, attachment));
-                self.complete(id, Answer::Decoded(Ok(response)), len);
+                answers.push(id, Answer::Decoded(Ok(response)), len);
             }
-            Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout),
+            Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout, answers),
             Incoming::Stream(strm) => {
                 drop(meta);
                 let (_, data) = split_payload(head, body, strm.layout);
+                answers.deliver(self);
                 self.on_stream_frame(&strm.meta, data, len, backpressure);
             }
             Incoming::Refused(refused) => {
+                answers.deliver(self);
                 let status = refused.to_status(Code::ERESPONSE, "response", "client", &self.dispatcher);
                 match &refused.stream {
                     Some(stream) => {
@@ -292,7 +308,7 @@ impl Conn {
 
     /// Handles a signal, or a response that is an error or has more than a message and an attachment.
     #[inline(never)]
-    fn on_call_frame(&self, meta: &Meta<'_>, head: &Bytes, body: Bytes, layout: Layout) {
+    fn on_call_frame(&self, meta: &Meta<'_>, head: &Bytes, body: Bytes, layout: Layout, answers: &mut Answers) {
         let (id, len) = (meta.correlation_id, layout.frame_len());
         self.note(meta);
         if meta.request.is_some() {
@@ -300,6 +316,7 @@ impl Conn {
             return;
         }
         if meta.response.is_none() && meta.signal != Signal::None {
+            answers.deliver(self);
             match meta.signal {
                 Signal::Hello if is_control(meta) => {
                     let (message, _) = split_payload(head.clone(), body, layout);
@@ -319,12 +336,12 @@ impl Conn {
         } else {
             Answer::Packed(head.clone(), body)
         };
-        self.complete(id, answer, len);
+        answers.push(id, answer, len);
     }
 
     /// Handles a response whose attachment of `len` bytes has arrived in its caller's list.
     #[cold]
-    fn on_listed(&self, head: &Bytes, len: usize) {
+    fn on_listed(&self, head: &Bytes, len: usize, answers: &mut Answers) {
         let mut meta = Meta::default();
         let decoded = match decode_head(head, len, &self.limits, &mut meta) {
             Ok(Incoming::Call(layout)) => {
@@ -335,7 +352,7 @@ impl Conn {
             _ => Err(bad_response("the frame that filled the list of buffers is not a valid response")),
         };
         let decoded = decoded.map(|decoded| Decoded { listed: len as u32, ..decoded });
-        self.complete(meta.correlation_id, Answer::Decoded(decoded), (head.len() + len) as u64);
+        answers.push(meta.correlation_id, Answer::Decoded(decoded), (head.len() + len) as u64);
     }
 
     fn on_opening_end(&self, end: OpeningEnd, len: u64) {
