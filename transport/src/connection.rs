@@ -181,7 +181,7 @@ impl Sender {
     }
 
     /// Copies a small frame without a body straight to the wire. This works while nothing waits in the queue: over UCX on the
-    /// dispatcher's own thread or through a borrowed loop, and otherwise on any thread. If it returns false, send a [`Frame`].
+    /// dispatcher's own thread or through a loop that it lends, and otherwise on any thread. If it returns false, send a [`Frame`].
     /// `more` says that others follow in this turn.
     #[doc(hidden)]
     #[inline(always)]

@@ -58,6 +58,9 @@ const READS_PER_TURN: usize = 8;
 /// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
 const HOST_TURNS: usize = 3;
 
+/// How many frames callers send during one sleep of the thread. The next one wakes it, so that the rest of a series leaves in batches.
+const SENDS_PER_SLEEP: u32 = 4;
+
 /// The part of a lending dispatcher that any thread may use.
 pub(crate) struct Signals {
     dispatcher: Weak<dispatcher::Shared>,
@@ -124,6 +127,7 @@ impl Lender {
             was_borrowed: false,
             host: None,
             is_recalled: false,
+            sends_left: 0,
         };
         Ok(Self { handover, standby, lent: Some(Box::new(lent)) })
     }
@@ -139,6 +143,7 @@ impl Lender {
         lent.host.take_if(|_| self.handover.signals().host_has_left.load(Relaxed));
         self.handover.signals().is_hosted.store(lent.host.is_some(), Relaxed);
         lent.is_recalled = false;
+        lent.sends_left = SENDS_PER_SLEEP;
         lent.watch(true);
         self.handover.lend(lent);
         self.handover.signals().waiting_host.wake();
@@ -180,6 +185,8 @@ pub(crate) struct Lent {
     host: Option<Waker>,
     /// The host has found work for the thread.
     is_recalled: bool,
+    /// See [`SENDS_PER_SLEEP`].
+    sends_left: u32,
 }
 
 // SAFETY: other threads reach this value only between `lend` and `take_back` in `Lender::sleep`, one at a time under the
@@ -228,6 +235,25 @@ impl Lent {
             self.shared.nudge();
         }
         result
+    }
+
+    /// Lets `act` write to a wire of an armed loop, whose thread sleeps on unless something is left to do.
+    ///
+    /// A UCX worker needs arming again only after it has signalled an event. But an operation that has not ended may need progress
+    /// that no event asks for.
+    pub(super) fn send_armed(&mut self, act: impl FnOnce(&mut Core) -> bool) -> bool {
+        let Some(left) = self.sends_left.checked_sub(1) else { return false };
+        self.sends_left = left;
+
+        let core = &mut *self.core.borrow_mut();
+        let next_timer = core.io.timers.next();
+        let is_taken = act(core);
+
+        let needs_progress = core.io.engines().any(|engine| !engine.ops.is_empty() || engine.worker.has_events());
+        if needs_progress || core.has_queued_work() || core.io.timers.next() != next_timer {
+            self.shared.nudge();
+        }
+        is_taken
     }
 
     /// Runs the loop for its host, which is woken if it has to do so again before the next input. Returns false if it is the

@@ -212,6 +212,12 @@ impl<L: Loop> Handover<L> {
         Some(act(lent, self.is_scheduled.load(Relaxed)))
     }
 
+    /// Gives `act` a loop that nobody has borrowed, while its thread sleeps. `act` must leave it armed, or wake the thread.
+    pub(crate) fn visit_armed<R>(&self, act: impl FnOnce(&mut L) -> R) -> Option<R> {
+        let mut guard = self.try_enter()?;
+        guard.as_mut().filter(|_| !self.is_borrowed()).map(act)
+    }
+
     /// Waits for a caller that only sends, and for nobody else.
     #[inline]
     fn try_enter(&self) -> Option<MutexGuard<'_, Option<L>>> {

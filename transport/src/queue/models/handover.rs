@@ -127,14 +127,21 @@ enum Caller {
     Cancelled,
     /// It sends a stream's message, and waits for no answer.
     Writer,
+    /// It sends through the armed loop, and leaves its answer to others.
+    Pausing,
 }
 
 fn call(handover: &Arc<Handover<Model>>, bit: u8, kind: Caller) {
     let world = handover.signals();
     let answer = || world.change(|state| state.arrived |= bit);
     let run = |lent: &mut Model| if lent.turn() & bit == 0 { Outcome::Idle } else { Outcome::Done };
-    if kind != Caller::Passive {
+    let may_lead = !matches!(kind, Caller::Passive | Caller::Pausing);
+    if may_lead {
         handover.borrow();
+    }
+    if kind == Caller::Pausing {
+        // SAFETY: only the owner of the loop gets here, which is what the model checks.
+        handover.visit_armed(|lent| lent.reads.with_mut(|reads| unsafe { *reads += 0 }));
     }
     if kind == Caller::Writer {
         return handover.cover_waiters();
@@ -146,7 +153,7 @@ fn call(handover: &Arc<Handover<Model>>, bit: u8, kind: Caller) {
         return;
     }
     let waker = Waker::from(Arc::new(CallerWaker(world.clone(), bit)));
-    let waiter = handover.enter(Some(&waker).filter(|_| kind != Caller::Passive));
+    let waiter = handover.enter(Some(&waker).filter(|_| may_lead));
     if kind == Caller::Cancelled {
         return;
     }
@@ -219,6 +226,11 @@ fn a_leader_that_gives_up_returns_the_loop() {
 #[test]
 fn a_waiter_that_cannot_lead_is_served() {
     everybody_gets_an_answer(Caller::Alone, Caller::Passive);
+}
+
+#[test]
+fn a_caller_that_sends_through_the_armed_loop_strands_nobody() {
+    everybody_gets_an_answer(Caller::Leads, Caller::Pausing);
 }
 
 #[test]
