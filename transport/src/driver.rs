@@ -25,6 +25,7 @@ pub(crate) mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
 pub(crate) mod overdue;
+mod overtime;
 mod rings;
 pub(crate) mod run;
 mod sleep;

@@ -26,8 +26,8 @@ pub(super) const OF_THREAD: Pauses = Pauses { first: FIRST_PAUSE, factor: 2, lon
 /// A miss can cost a caller a whole time slice of the scheduler.
 pub(super) const OF_CALLERS: Pauses = Pauses { first: FIRST_PAUSE, factor: 4, longest: 16_384, reset_after: 64 };
 
-/// A wait that does not spin releases the GIL, which costs 5 ms next to a thread that computes. So pauses begin short.
-const OF_PYTHON: Pauses = Pauses { first: 1, ..OF_THREAD };
+/// In Python, a wait that does not spin releases the GIL, which costs 5 ms next to a thread that computes. So pauses begin short.
+const OF_BACKOFF: Pauses = Pauses { first: 1, ..OF_THREAD };
 
 /// What earlier waits have shown.
 #[derive(Debug, Clone, Copy, Default)]
@@ -64,7 +64,8 @@ impl SpinPolicy {
     }
 }
 
-/// Applies the policy to the waits of one of Python's threads, whose peer may need the same core or the GIL.
+/// Applies the policy with pauses that begin short. It serves `overtime.rs`, and the waits of one of Python's threads,
+/// whose peer may need the same core or the GIL.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpinBackoff {
     policy: SpinPolicy,
@@ -86,7 +87,7 @@ impl SpinBackoff {
     pub fn note(&mut self, has_found_work: bool) {
         if has_found_work {
             self.policy.hit();
-        } else if let Some(pause) = self.policy.miss(&OF_PYTHON) {
+        } else if let Some(pause) = self.policy.miss(&OF_BACKOFF) {
             self.pause = pause;
         }
     }

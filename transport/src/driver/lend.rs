@@ -381,7 +381,7 @@ fn after_idle_turn(
     let now = Instant::now();
     core.io.now = now;
 
-    let pause = match waits.idle(now, budget, is_shared || core.io.peer_needs_core) {
+    let pause = match waits.idle(now, budget, is_shared || core.io.peer_needs_core, || core.io.take_new_rdma_bytes()) {
         Next::Spin => None,
         Next::YieldCore => {
             std::thread::yield_now();

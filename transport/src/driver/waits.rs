@@ -6,7 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::idle::{OF_CALLERS, SpinPolicy};
+use super::{
+    idle::{OF_CALLERS, SpinPolicy},
+    overtime::{Overtime, Verdict},
+};
 
 /// A lone caller spins for this long before it first offers its core. Most answers over shared memory are there by then.
 const YIELD_AFTER: Duration = Duration::from_micros(5);
@@ -40,6 +43,7 @@ pub(super) struct Waits {
     /// The last yield has run another thread.
     shares_core: bool,
     policy: SpinPolicy,
+    overtime: Overtime,
     loss_us: u32,
 }
 
@@ -48,6 +52,7 @@ impl Waits {
     #[inline]
     pub(super) fn reset(&mut self) {
         self.idle_since = None;
+        self.overtime.end();
     }
 
     /// Notes a turn with work. Returns true if it has ended a wait.
@@ -56,6 +61,7 @@ impl Waits {
         let has_waited = self.idle_since.take().is_some();
         if has_waited {
             self.policy.hit();
+            self.overtime.found_work();
         }
         self.loss_us = self.loss_us.saturating_sub(SAVED_US);
         has_waited
@@ -63,12 +69,19 @@ impl Waits {
 
     /// Notes a turn without work. `is_crowded` says that other threads are likely to need this core.
     #[inline]
-    pub(super) fn idle(&mut self, now: Instant, budget: Duration, is_crowded: bool) -> Next {
+    pub(super) fn idle(
+        &mut self,
+        now: Instant,
+        budget: Duration,
+        is_crowded: bool,
+        new_bytes: impl FnOnce() -> usize,
+    ) -> Next {
         let waited = self.idle_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         self.idle_since.get_or_insert(now);
-        if waited >= budget {
+        let verdict = if waited < budget { Verdict::Spin } else { self.overtime.judge(waited, budget, new_bytes) };
+        if verdict != Verdict::Spin {
             self.reset();
-            Next::GiveBack(self.policy.miss(&OF_CALLERS).unwrap_or(0))
+            Next::GiveBack(if verdict == Verdict::Miss { self.policy.miss(&OF_CALLERS).unwrap_or(0) } else { 0 })
         } else if is_crowded || self.shares_core || waited >= YIELD_AFTER {
             Next::YieldCore
         } else {
@@ -97,8 +110,8 @@ mod tests {
 
     fn miss(waits: &mut Waits) -> Next {
         let start = Instant::now();
-        waits.idle(start, BUDGET, false);
-        waits.idle(start + BUDGET, BUDGET, false)
+        waits.idle(start, BUDGET, false, || 0);
+        waits.idle(start + BUDGET, BUDGET, false, || 0)
     }
 
     #[test]
@@ -107,7 +120,7 @@ mod tests {
         let pauses = [0, 0, 0, 64, 256, 1024, 4096, 16_384, 16_384].map(Next::GiveBack);
         assert_eq!(pauses.map(|_| miss(&mut waits)), pauses);
         for _ in 0..64 {
-            waits.idle(Instant::now(), BUDGET, false);
+            waits.idle(Instant::now(), BUDGET, false, || 0);
             assert!(waits.found_work() && !waits.found_work());
         }
         assert_eq!([(); 4].map(|()| miss(&mut waits)), pauses[..4]);
@@ -117,13 +130,13 @@ mod tests {
     fn a_caller_yields_at_once_while_that_runs_another_thread_and_pauses_if_it_keeps_the_core() {
         let (mut waits, start) = (Waits::default(), Instant::now());
         assert_eq!(
-            [start, start + YIELD_AFTER].map(|now| waits.idle(now, BUDGET, false)),
+            [start, start + YIELD_AFTER].map(|now| waits.idle(now, BUDGET, false, || 0)),
             [Next::Spin, Next::YieldCore]
         );
         for (took, next) in [(SWITCHED * 2, Next::YieldCore), (Duration::ZERO, Next::Spin)] {
             assert_eq!(waits.yielded(took), None);
             waits.found_work();
-            assert_eq!(waits.idle(start, BUDGET, false), next);
+            assert_eq!(waits.idle(start, BUDGET, false, || 0), next);
         }
         assert_eq!([(); 5].map(|()| waits.yielded(STALLED * 3)), [None, None, None, Some(64), Some(256)]);
     }

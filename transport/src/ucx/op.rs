@@ -84,6 +84,8 @@ pub(super) struct Op {
     /// The payload or the target, if UCX copies it.
     spans: Vec<Span>,
     pub(super) param: sys::ucp_request_param_t,
+    /// The length of the payload or the target, until [`Ops::take_new_bytes`] has counted it.
+    new_bytes: usize,
     /// Index in [`Ops::all`].
     place: usize,
     in_use: bool,
@@ -93,6 +95,7 @@ impl Op {
     /// Tells UCX how to get at `memory`. Returns the buffer to pass to it.
     #[inline]
     pub(super) fn describe(&mut self, memory: Span, access: &Access) -> *mut c_void {
+        self.new_bytes = memory.len();
         let memh = match access {
             Access::Plain => {
                 self.param.op_attr_mask = PARAMETERS;
@@ -117,6 +120,7 @@ impl Op {
         self.param.datatype = datatype;
         self.spans.clear();
         self.spans.extend(spans);
+        self.new_bytes = self.spans.iter().map(|span| span.len()).sum();
         (&raw mut self.spans).cast()
     }
 
@@ -154,8 +158,8 @@ impl Ops {
         // SAFETY: all fields are integers, pointers and unions of pointers to functions in an `Option`: zero is valid.
         let param: sys::ucp_request_param_t = unsafe { std::mem::zeroed() };
         let (hold, place) = (Hold::Nothing, self.all.len());
-        let op =
-            Box::new(Op { core, token: 0, hold, buffer: Vec::new(), spans: Vec::new(), param, place, in_use: false });
+        let (buffer, spans) = (Vec::new(), Vec::new());
+        let op = Box::new(Op { core, token: 0, hold, buffer, spans, param, new_bytes: 0, place, in_use: false });
         let op = NonNull::from(Box::leak(op));
         self.all.push(op);
         let param = sys::ucp_request_param_t {
@@ -199,6 +203,13 @@ impl Ops {
 }
 
 impl Ops {
+    /// The bytes of the operations in flight that no earlier call has counted.
+    pub(super) fn take_new_bytes(&mut self) -> usize {
+        // SAFETY: operations in the list live, and UCX has no pointer to these two fields.
+        let take = |op: *mut Op| unsafe { if (*op).in_use { std::mem::take(&mut (*op).new_bytes) } else { 0 } };
+        self.all.iter().map(|op| take(op.as_ptr())).sum()
+    }
+
     /// The operations that are in flight.
     pub(super) fn in_use(&self) -> Vec<NonNull<Op>> {
         // SAFETY: operations in the list live, and nobody changes them meanwhile.
@@ -212,5 +223,27 @@ impl Drop for Ops {
             // SAFETY: as in `put`.
             drop(unsafe { Box::from_raw(op.as_ptr()) });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_an_operation_count_once_and_only_while_it_is_in_flight() {
+        let (mut ops, mut memory) = (Ops::default(), [0; 700]);
+        let [ended, rest @ ..] = [100, 200, 400].map(|len| {
+            let op = ops.take(NonNull::dangling());
+            // SAFETY: nobody else knows the operation.
+            unsafe { (*op.as_ptr()).describe(&raw mut memory[..len], &Access::Plain) };
+            op
+        });
+
+        // SAFETY: UCX never got any of them.
+        unsafe { ops.put(ended) };
+        assert_eq!([ops.take_new_bytes(), ops.take_new_bytes()], [600, 0]);
+        // SAFETY: as above.
+        rest.into_iter().for_each(|op| unsafe { ops.put(op) });
     }
 }

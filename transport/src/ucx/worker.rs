@@ -452,6 +452,13 @@ impl Worker {
         Some(OnlyClosing(endpoints.open() == endpoints.waiting() && !self.listens()))
     }
 
+    /// The bytes of the running sends and fetches that no earlier call has counted. It is 0 without RDMA devices.
+    pub(crate) fn take_new_rdma_bytes(&mut self) -> usize {
+        let core = self.core();
+        let is_moving = core.sends.get() + core.fetches.get() > 0 && core.context.registry().is_some();
+        if is_moving { core.ops.borrow_mut().take_new_bytes() } else { 0 }
+    }
+
     /// What the worker has not finished.
     pub(crate) fn inflight(&self) -> Counters {
         let core = self.core();

@@ -382,6 +382,12 @@ impl Io {
         self.workers.iter_mut().filter_map(WorkerSlot::engine).chain(&mut self.retired)
     }
 
+    /// The bytes in flight over RDMA that no earlier call has counted.
+    #[cold]
+    pub(crate) fn take_new_rdma_bytes(&mut self) -> usize {
+        self.engines().map(|engine| engine.worker.take_new_rdma_bytes()).sum()
+    }
+
     /// The worker of an endpoint, with its bookkeeping.
     #[inline]
     pub(crate) fn engine_of(&mut self, ep: EndpointId) -> Option<&mut ManagedWorker> {
