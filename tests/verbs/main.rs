@@ -12,6 +12,7 @@ mod costs;
 mod counts;
 mod hosts;
 mod store;
+mod waiting;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -23,7 +24,8 @@ fn main() -> ExitCode {
 
 fn trials() -> Vec<Trial> {
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
-    let all = [bulk::trials(), checks::trials(), costs::trials(), hosts::trials()].into_iter().flatten();
+    let all =
+        [bulk::trials(), checks::trials(), costs::trials(), hosts::trials(), waiting::trials()].into_iter().flatten();
     all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
 }
 
@@ -33,6 +35,7 @@ fn run(group: &str, case: &str) {
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
+        "waiting" => runtime.block_on(waiting::run(case)),
         "store" => runtime.block_on(store::serve()),
         _ => panic!("there is no group {group}"),
     }
