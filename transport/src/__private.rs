@@ -13,7 +13,7 @@ use rustix::event::{EventfdFlags, eventfd};
 pub use crate::blocking::{BlockingPool, NoThread};
 pub use crate::driver::idle::SpinBackoff;
 pub use crate::driver::overdue::OVERDUE;
-pub use crate::driver::wakes::WakeBatch;
+pub use crate::driver::tokio::WakeBatch;
 pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;

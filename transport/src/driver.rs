@@ -7,7 +7,6 @@
 mod accept;
 mod backoff;
 pub(crate) mod borrow;
-mod burst;
 mod close;
 mod conn;
 mod core;
@@ -32,7 +31,5 @@ mod sleep;
 mod spin;
 pub(crate) mod tasks;
 pub(crate) mod tokio;
-mod waits;
-pub(crate) mod wakes;
+mod wait;
 mod workers;
-mod yielding;

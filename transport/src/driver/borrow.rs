@@ -1,22 +1,14 @@
-//! When a caller borrows its dispatcher's loop, so that its answer need not cross threads.
-//!
-//! A caller that spun at once would keep the other futures of its thread from sending their requests. So it yields first, and
-//! one leader runs the loop for all. Only if nobody else has called meanwhile do the thread's next calls spin at once, for one
-//! [`TIME_SLICE`].
+//! How a caller borrows its dispatcher's loop and gets its turn to run it, so that its answer need not cross threads. `wait.rs` makes
+//! the decisions.
 
-use std::{
-    cell::Cell,
-    fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
-    task::Context,
-    time::Instant,
-};
+use std::{fmt, sync::Arc, task::Context, time::Instant};
 
 use crate::{
     WaitPolicy,
     driver::{
-        lend::{Expected, Lent, TIME_SLICE},
-        wakes::{MIN_CALLERS, WakeBatch},
+        lend::{Expected, Lent},
+        tokio::{MIN_CALLERS, WakeBatch},
+        wait::Callers,
     },
     queue::handover::{Handover, Outcome, Waiter},
     shared::{
@@ -25,34 +17,7 @@ use crate::{
     },
 };
 
-/// The callers of one thread.
-struct Callers {
-    /// How many have begun to wait since the thread last ran a loop as the leader.
-    begun: Cell<u32>,
-    /// Until then, they run the loop without yielding first.
-    alone_until: Cell<Option<Instant>>,
-}
-
-thread_local!(static CALLERS: Callers = const { Callers { begun: Cell::new(0), alone_until: Cell::new(None) } });
-
-impl Callers {
-    /// Notes a caller that yields before it waits.
-    #[inline]
-    fn begin(&self, is_borrowed: bool) {
-        self.alone_until.set(None);
-        if is_borrowed {
-            self.begun.set(self.begun.get().saturating_add(1));
-        }
-    }
-
-    /// Notes a caller that runs the loop as the leader.
-    #[inline]
-    fn lead(&self, is_only: bool, now: Instant) {
-        if self.begun.take() == 1 && is_only {
-            self.alone_until.set(Some(now + TIME_SLICE));
-        }
-    }
-}
+thread_local!(static CALLERS: Callers = const { Callers::new() });
 
 pub(crate) type LoopHandover = Handover<Box<Lent>>;
 
@@ -69,17 +34,8 @@ pub(super) fn may_run(dispatcher: &dispatcher::Shared) -> bool {
 
 /// Borrows a loop that is not borrowed yet, if that is likely to pay.
 pub(crate) fn ask_for(handover: &LoopHandover, dispatcher: &dispatcher::Shared) {
-    let signals = handover.signals();
-    // Callers that race here only shift the end of the pause.
-    let pause = signals.pause.load(Relaxed);
-    if pause > 0 {
-        signals.pause.store(pause - 1, Relaxed);
-    }
-    let wants = pause == 0 && may_run(dispatcher) && matches!(dispatcher.wait_policy(), WaitPolicy::Adaptive { .. });
-    if signals.is_wanted.load(Relaxed) != wants {
-        signals.is_wanted.store(wants, Relaxed);
-    }
-    if wants {
+    let may_borrow = || may_run(dispatcher) && matches!(dispatcher.wait_policy(), WaitPolicy::Adaptive { .. });
+    if handover.signals().demand.ask(may_borrow) {
         handover.borrow();
     }
 }
@@ -124,7 +80,7 @@ impl Waiting {
     pub(crate) fn begin_for_stream(&self, has_asked: bool) -> bool {
         let begins = self.waiter.is_none();
         if begins && !has_asked {
-            CALLERS.with(|callers| callers.alone_until.set(None));
+            CALLERS.with(Callers::expect_others);
         }
         begins
     }
@@ -143,10 +99,10 @@ fn begin(
     if !is_current(0) {
         return Some(handover.enter(None));
     }
-    let alone_until = CALLERS.with(|callers| callers.alone_until.get());
-    if let Some(until) = alone_until.filter(|_| handover.is_borrowed() && handover.active_waiters() == 0) {
-        let expected = Expected { now: Instant::now(), only: on.key(), is_pending };
-        if expected.now < until && handover.drive_alone(|lent| lent.run(handover, expected)) == Some(Outcome::Done) {
+    let is_free = || handover.is_borrowed() && handover.active_waiters() == 0;
+    if let Some(now) = CALLERS.with(|callers| callers.may_run_at_once(is_free, Instant::now)) {
+        let expected = Expected { now, only: on.key(), is_pending };
+        if handover.drive_alone(|lent| lent.run(handover, expected)) == Some(Outcome::Done) {
             return None;
         }
     }

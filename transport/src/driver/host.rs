@@ -10,11 +10,9 @@ use std::{
     task::{Context, Poll},
 };
 
-use tokio::io::unix::AsyncFd;
-
 use crate::{
     Error, ErrorKind, Result,
-    driver::{borrow, current::on_own_thread, lend::Lent, tokio::watch},
+    driver::{borrow, current::on_own_thread, lend::Lent, tokio::Input},
     queue::handover::{Handover, Signals},
     shared::{command::Command, dispatcher},
 };
@@ -22,8 +20,7 @@ use crate::{
 struct Host {
     dispatcher: Arc<dispatcher::Shared>,
     handover: Arc<Handover<Box<Lent>>>,
-    /// A duplicate of the poller's descriptor.
-    input: AsyncFd<std::os::fd::OwnedFd>,
+    input: Input,
 }
 
 /// See [`crate::Dispatcher::host`].
@@ -36,7 +33,7 @@ pub(crate) fn host(dispatcher: Arc<dispatcher::Shared>) -> Result<impl Future<Ou
         Box::pin(ready(()))
     })));
     let poller = hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher has stopped"))?;
-    let input = poller.and_then(watch).map_err(|e| Error::from_io("watching the dispatcher with tokio", &e))?;
+    let input = poller.and_then(Input::new).map_err(|e| Error::from_io("watching the dispatcher with tokio", &e))?;
     let host = Host { dispatcher, handover, input };
     Ok(poll_fn(move |cx| host.poll(cx)))
 }
@@ -44,9 +41,8 @@ pub(crate) fn host(dispatcher: Arc<dispatcher::Shared>) -> Result<impl Future<Ou
 impl Host {
     fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         // Clear the readiness before taking the edges. An edge that arrives later sets it again.
-        while let Poll::Ready(ready) = self.input.poll_read_ready(cx) {
-            let Ok(mut ready) = ready else { return Poll::Ready(()) };
-            ready.clear_ready();
+        if self.input.poll_end(cx).is_ready() {
+            return Poll::Ready(());
         }
         // This comes before the attempt, because the thread may fall asleep right after that has failed.
         let (handover, waiting) = (&self.handover, &self.handover.signals().waiting_host);

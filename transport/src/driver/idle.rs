@@ -1,4 +1,4 @@
-//! The one policy that decides whether a wait spins, for a dispatcher's thread (`spin.rs`), for callers (`waits.rs`) and for Python.
+//! The one policy that decides whether a wait spins, for a dispatcher's thread (`spin.rs`), for callers (`wait.rs`) and for Python.
 //!
 //! Spinning must prove that it pays. Where client and server share a core, each of them spins while the other one waits for that
 //! core. So after a few waits in a row that spun for nothing, a pause begins, in which waits do not spin. After it, a single miss

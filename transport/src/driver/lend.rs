@@ -1,18 +1,17 @@
 //! A dispatcher that lends its loop while its thread sleeps, and what a caller may do with that loop.
 //!
 //! A caller runs the transports and the [portable](crate::Portable) protocols. Tasks, commands and all other protocols stay with
-//! the thread. `queue/handover.rs` decides who has the loop, and `borrow.rs` when a caller asks for it.
+//! the thread. `queue/handover.rs` decides who has the loop, and `wait.rs` how long a caller runs it.
 //!
 //! A loop may also have a *host*: a task of tokio that waits for its input in the thread's place (`host.rs`).
 
 use std::{
     cell::RefCell,
     io,
-    ops::ControlFlow::{self, Break, Continue},
     rc::Rc,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     task::Waker,
     time::{Duration, Instant},
@@ -23,13 +22,11 @@ use atomic_waker::AtomicWaker;
 use crate::{
     WaitPolicy,
     driver::{
-        burst::Burst,
         core::Core,
         sleep::Asleep,
         tasks::Tasks,
-        waits::{Next, Waits},
-        wakes::DeferredWakes,
-        yielding::{LoneYield, defer},
+        tokio::{DeferredWakes, LoneYield, defer},
+        wait::{Company, Demand, Event, Progress, Run, Step, Wait},
     },
     event::{
         poller::Key,
@@ -42,12 +39,6 @@ use crate::{
     },
     turn::{TurnBudget, with_budget},
 };
-
-/// The thread takes its loop back between one and two of these after the last caller has run it.
-const LEASE: Duration = Duration::from_millis(1);
-
-/// How long a caller that has work goes on before the other tasks of its thread get their turn.
-pub(super) const TIME_SLICE: Duration = Duration::from_micros(25);
 
 /// How many more turns a caller runs for work that is left when it has its answer.
 const LAST_TURNS: usize = 4;
@@ -64,10 +55,7 @@ const SENDS_PER_SLEEP: u32 = 4;
 /// The part of a lending dispatcher that any thread may use.
 pub(crate) struct Signals {
     dispatcher: Weak<dispatcher::Shared>,
-    /// A caller has asked for the loop, so the thread does not spin with it.
-    pub(super) is_wanted: AtomicBool,
-    /// How many of the next calls do not ask.
-    pub(super) pause: AtomicU32,
+    pub(super) demand: Demand,
     /// A host that has not got the loop. The thread wakes it before it sleeps.
     pub(super) waiting_host: AtomicWaker,
     pub(super) host_has_left: AtomicBool,
@@ -105,8 +93,7 @@ impl Lender {
         let standby = Arc::new(Standby::new(&io.poller, &io.shared.waker)?);
         let handover: Arc<Handover<Box<Lent>>> = Handover::new(Signals {
             dispatcher: Arc::downgrade(&io.shared),
-            is_wanted: AtomicBool::new(false),
-            pause: AtomicU32::new(0),
+            demand: Demand::default(),
             waiting_host: AtomicWaker::new(),
             host_has_left: AtomicBool::new(false),
             is_hosted: AtomicBool::new(false),
@@ -119,10 +106,8 @@ impl Lender {
             shared: io.shared.clone(),
             standby: standby.clone(),
             ready: ReadyTasks::NONE,
-            waits: Waits::default(),
-            burst: Burst::default(),
+            wait: Wait::new(io.now),
             wakes: handover.signals().wakes.clone(),
-            renew_at: io.now,
             is_watched: true,
             was_borrowed: false,
             host: None,
@@ -133,7 +118,7 @@ impl Lender {
     }
 
     pub(super) fn is_wanted(&self) -> bool {
-        self.handover.signals().is_wanted.load(Relaxed)
+        self.handover.signals().demand.is_wanted()
     }
 
     /// Does what [`Core::sleep`] does, and lets callers use the loop meanwhile.
@@ -151,16 +136,13 @@ impl Lender {
         let (lent, has_no_leader) = self.handover.take_back().expect("callers leave the loop in its place");
         let (lent, signals) = (self.lent.insert(lent), self.handover.signals());
         if woken == WakeReason::Timer {
-            signals.is_wanted.store(false, Relaxed);
-            if let Some(pause) = has_no_leader.then(|| lent.waits.stalled(2 * LEASE)).flatten() {
-                signals.pause.store(pause, Relaxed);
-            }
+            lent.wait.lease_ended(&signals.demand, has_no_leader);
         }
         with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));
         // The detector judges only a sleep that nobody has interrupted. After a caller, the lease leads to such a sleep.
         let was_borrowed = std::mem::take(&mut lent.was_borrowed);
         if was_borrowed {
-            lent.burst.end();
+            lent.wait.taken_back();
             lent.wakes.flush();
         }
         core.borrow_mut().wake_up_elsewhere(&asleep, woken == WakeReason::Timeout && !was_borrowed);
@@ -174,11 +156,8 @@ pub(crate) struct Lent {
     standby: Arc<Standby>,
     /// The portable protocols that have frames. It never has tasks.
     ready: ReadyTasks,
-    waits: Waits,
-    burst: Burst,
+    wait: Wait,
     wakes: Arc<DeferredWakes>,
-    /// One [`LEASE`] before the timer fires.
-    renew_at: Instant,
     /// The poller's edges wake the thread.
     is_watched: bool,
     was_borrowed: bool,
@@ -213,12 +192,11 @@ impl Lent {
         }
     }
 
-    /// Sets the timer at most once in each [`LEASE`].
+    /// Renews the lease, if that is due.
     #[inline]
     fn renew(&mut self, now: Instant) {
-        if self.renew_at <= now {
-            self.renew_at = now + LEASE;
-            self.standby.wake_after(2 * LEASE);
+        if let Some(time) = self.wait.renew_lease(now) {
+            self.standby.wake_after(time);
             // They must not wait for a lease that other callers keep renewing.
             self.wakes.flush();
         }
@@ -305,17 +283,17 @@ impl Lent {
         let WaitPolicy::Adaptive { spin: budget } = self.shared.wait_policy() else { return Outcome::NeedsThread };
         self.renew(expected.now);
         self.shared.wake.wake_up();
-        let Self { core, shared, ready, waits, .. } = self;
+        let Self { core, shared, ready, wait, .. } = self;
         let _marked = Marked::new(shared, ready);
-        let has_sent = {
-            let core = &mut *core.borrow_mut();
-            core.io.now = expected.now;
-            core.expect_input(expected.only);
-            !core.io.staged.is_empty()
-        };
+        let run = Run { began: expected.now, budget, company: prepare(&mut core.borrow_mut(), &expected) };
 
+        let now = || {
+            let now = Instant::now();
+            core.borrow_mut().io.now = now;
+            now
+        };
+        let new_bytes = || core.borrow_mut().io.take_new_rdma_bytes();
         let mut is_pending = (expected.is_pending)();
-        let is_shared = expected.only.is_none();
         let outcome = loop {
             let progress = turn(core, shared);
             if is_pending && progress == Progress::Read {
@@ -324,26 +302,29 @@ impl Lent {
             if needs_thread(shared) || handover.is_reclaimed() {
                 break Outcome::NeedsThread;
             }
-            if progress != Progress::Idle && waits.found_work() {
+            if progress != Progress::Idle && wait.is_spinning() {
                 shared.counters.spin_hits.add(1);
             }
 
-            let step = match progress {
-                _ if !is_pending => Break(Outcome::Done),
-                // The input was for other callers, which should run now.
-                Progress::Read => Break(Outcome::Yield),
-                // The leaders of other dispatchers may have requests to send, or answers to read.
-                _ if has_sent && is_shared => Break(Outcome::Yield),
-                Progress::Transferred => after_transfer(&mut core.borrow_mut(), expected.now),
-                Progress::Idle => after_idle_turn(&mut core.borrow_mut(), waits, handover.signals(), budget, is_shared),
-            };
-            if let Break(outcome) = step {
-                break outcome;
+            let peer_needs_core = core.borrow().io.peer_needs_core;
+            let turned = Event::Turned { progress, is_answered: !is_pending, peer_needs_core };
+            let mut step = wait.next(&run, turned, now, new_bytes);
+            if step == Step::OfferCore {
+                std::thread::yield_now();
+                step = wait.next(&run, Event::OfferedCore, Instant::now, new_bytes);
+            }
+
+            match step {
+                Step::Turn | Step::OfferCore => {}
+                Step::Leave(outcome) => break outcome,
+                Step::GiveBack { pause } => {
+                    handover.signals().demand.pause(pause);
+                    break Outcome::Idle;
+                }
             }
         };
 
         if outcome == Outcome::Done {
-            waits.reset();
             for _ in (0..LAST_TURNS).take_while(|_| core.borrow().has_queued_work()) {
                 turn(core, shared);
             }
@@ -352,49 +333,16 @@ impl Lent {
     }
 }
 
-/// What a turn of a borrowed loop has done.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    Idle,
-    /// The transports had work, but no frame is complete.
-    Transferred,
-    /// A protocol has read frames.
-    Read,
-}
-
-/// Goes on until the time slice that `began` then is over.
+/// Prepares the loop for a caller's turns, and returns whom they serve.
 #[inline]
-fn after_transfer(core: &mut Core, began: Instant) -> ControlFlow<Outcome> {
-    core.io.now = Instant::now();
-    if core.io.now > began + TIME_SLICE { Break(Outcome::Yield) } else { Continue(()) }
-}
-
-/// Spins for at most `budget`. If other callers wait too, the other tasks of this thread run between two turns.
-#[inline]
-fn after_idle_turn(
-    core: &mut Core,
-    waits: &mut Waits,
-    signals: &Signals,
-    budget: Duration,
-    is_shared: bool,
-) -> ControlFlow<Outcome> {
-    let now = Instant::now();
-    core.io.now = now;
-
-    let pause = match waits.idle(now, budget, is_shared || core.io.peer_needs_core, || core.io.take_new_rdma_bytes()) {
-        Next::Spin => None,
-        Next::YieldCore => {
-            std::thread::yield_now();
-            waits.yielded(now.elapsed())
-        }
-        Next::GiveBack(pause) => Some(pause),
-    };
-    if let Some(pause) = pause {
-        signals.pause.store(pause, Relaxed);
-        return Break(Outcome::Idle);
+fn prepare(core: &mut Core, expected: &Expected<'_>) -> Company {
+    core.io.now = expected.now;
+    core.expect_input(expected.only);
+    match expected.only {
+        Some(_) => Company::Alone,
+        None if core.io.staged.is_empty() => Company::Waiters,
+        None => Company::Senders,
     }
-
-    if is_shared { Break(Outcome::Yield) } else { Continue(()) }
 }
 
 /// Runs one turn without tasks.
@@ -422,7 +370,7 @@ impl Loop for Box<Lent> {
 
     fn borrow(&mut self) {
         self.was_borrowed = true;
-        self.waits.reset();
+        self.wait.stop_spinning();
         self.renew(Instant::now());
         self.watch(false);
     }
@@ -456,9 +404,7 @@ impl Loop for Box<Lent> {
     fn is_burst(&mut self, call: Completed) -> bool {
         let core = self.core.borrow();
         let WaitPolicy::Adaptive { spin } = self.shared.wait_policy() else { return false };
-
-        // The caller may work for as long as it may wait.
-        core.listeners.len() == 0 && self.burst.note(core.io.now, spin.min(LEASE) * 2, call)
+        core.listeners.len() == 0 && self.wait.is_burst(core.io.now, spin, call)
     }
 }
 

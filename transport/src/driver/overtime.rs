@@ -57,6 +57,12 @@ impl Overtime {
         Verdict::Excused
     }
 
+    /// Returns true if the current wait is in overtime.
+    #[inline]
+    pub(super) fn is_granted(&self) -> bool {
+        self.granted.is_some()
+    }
+
     /// Notes that work has ended the current wait.
     #[inline]
     pub(super) fn found_work(&mut self) {

@@ -1,12 +1,29 @@
-//! Lets tasks of a dispatcher use tokio, and tokio watch a dispatcher.
+//! The adapter for tokio. Nothing else in the driver names that crate, or knows how it schedules tasks.
+//!
+//! It lets tasks of a dispatcher use tokio, and tokio watch a dispatcher. For callers that borrow a loop, it yields and wakes without
+//! unparking workers for nothing. Those functions work on any executor, and only their speed depends on the details of tokio.
 
-use std::{future::Future, io, os::fd::OwnedFd, pin::pin};
+mod wakes;
+mod yielding;
+
+use std::{
+    future::Future,
+    io,
+    os::fd::OwnedFd,
+    pin::pin,
+    task::{Context, Poll},
+};
 
 use tokio::{
     io::{Interest, unix::AsyncFd},
     runtime::Handle,
 };
 
+pub use self::wakes::WakeBatch;
+pub(super) use self::{
+    wakes::{DeferredWakes, MIN_CALLERS},
+    yielding::{LoneYield, defer},
+};
 use crate::shared::tasks::LocalFuture;
 
 /// Boxes the future of a task. If this thread is inside a tokio runtime now, each poll of the task will be, too, so that
@@ -27,4 +44,21 @@ pub(crate) fn in_same_runtime(future: impl Future<Output = ()> + 'static) -> Loc
 #[allow(deprecated, reason = "its successor requires a guarantee that an owned descriptor gives anyway")]
 pub(crate) fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, Interest::READABLE)
+}
+
+/// A duplicate of a poller's descriptor, whose input wakes a task.
+pub(super) struct Input(AsyncFd<OwnedFd>);
+
+impl Input {
+    pub(super) fn new(poller: OwnedFd) -> io::Result<Self> {
+        watch(poller).map(Self)
+    }
+
+    /// Forgets the input so far, and lets the next one wake this task. It is ready when the runtime ends.
+    pub(super) fn poll_end(&self, cx: &mut Context<'_>) -> Poll<()> {
+        while let Ok(mut ready) = std::task::ready!(self.0.poll_read_ready(cx)) {
+            ready.clear_ready();
+        }
+        Poll::Ready(())
+    }
 }

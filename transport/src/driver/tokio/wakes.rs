@@ -18,21 +18,21 @@ use crate::{
 };
 
 /// With fewer waiting callers, deferring their wake-ups costs more than it saves.
-pub(super) const MIN_CALLERS: u64 = 8;
+pub(crate) const MIN_CALLERS: u64 = 8;
 
 /// The callers that have their answers and have not been woken, in the order of those answers.
 #[derive(Default)]
-pub(super) struct DeferredWakes(Mutex<Vec<Waker>>);
+pub(crate) struct DeferredWakes(Mutex<Vec<Waker>>);
 
 impl DeferredWakes {
     /// Returns `None` if waking at once is as good.
-    pub(super) fn begin(self: &Arc<Self>) -> Option<WakeBatch<'_>> {
+    pub(crate) fn begin(self: &Arc<Self>) -> Option<WakeBatch<'_>> {
         runtime_with_several_workers()?;
         Some(WakeBatch { wakers: self.0.lock(), _flush: FlushLater(self) })
     }
 
     /// Adds a waker if others wait already, and returns whether it has.
-    pub(super) fn join(&self, waker: &Waker) -> bool {
+    pub(crate) fn join(&self, waker: &Waker) -> bool {
         let mut wakers = self.0.lock();
         if wakers.is_empty() {
             return false;
@@ -41,7 +41,7 @@ impl DeferredWakes {
         true
     }
 
-    pub(super) fn flush(&self) {
+    pub(crate) fn flush(&self) {
         let wakers = std::mem::take(&mut *self.0.lock());
         for waker in wakers {
             // A panic would lose the other wake-ups, and unwind through tokio's scheduler.

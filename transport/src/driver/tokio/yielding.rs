@@ -2,7 +2,7 @@
 //!
 //! tokio's `yield_now` resumes a task when its worker has run out of work. By then that worker is searching for tasks, and a searching
 //! worker that finds one wakes another worker. For a lone caller, that takes longer than its call. So a short task yields in its place,
-//! and the worker never runs out of work. Only speed depends on these details of tokio.
+//! and the worker never runs out of work.
 
 use std::{
     pin::pin,
@@ -30,7 +30,7 @@ const MAX_YIELDS: u64 = 32 * EVENT_INTERVAL;
 const MAX_BUDGET: usize = 256;
 
 /// On a worker of tokio, this wakes `waker` when the worker has run its other tasks. Elsewhere it does so at once.
-pub(super) fn defer(waker: &Waker) {
+pub(crate) fn defer(waker: &Waker) {
     _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
 }
 
@@ -40,7 +40,7 @@ pub(super) fn runtime_with_several_workers() -> Option<Handle> {
 }
 
 /// Yields for the only caller that waits.
-pub(super) struct LoneYield {
+pub(crate) struct LoneYield {
     epoch: Instant,
     /// When `yield_now` is due again, in microseconds since `epoch`.
     full_yield_at: AtomicU64,
@@ -49,12 +49,12 @@ pub(super) struct LoneYield {
 }
 
 impl LoneYield {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { epoch: now, full_yield_at: AtomicU64::new(0), yields: AtomicU64::new(0) }
     }
 
     /// Wakes `waker`. A task that this wakes runs after those that are ready on this thread.
-    pub(super) fn defer(&self, waker: Waker) {
+    pub(crate) fn defer(&self, waker: Waker) {
         let Some(runtime) = runtime_with_several_workers() else { return defer(&waker) };
         if self.begin_full_yield(Instant::now()) || !is_on_worker() {
             return defer(&waker);
