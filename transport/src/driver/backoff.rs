@@ -51,18 +51,21 @@ impl Core {
         }
     }
 
-    /// Prepares turns that look for input on one connection, or on all of them.
+    /// Prepares turns that look for input on one connection, or on all of them. Returns true if that one uses a network transport
+    /// of UCX.
     #[inline]
-    pub(super) fn expect_input(&mut self, on: Option<Key>) {
+    pub(super) fn expect_input(&mut self, on: Option<Key>) -> bool {
         let Self { io, conns, .. } = self;
         io.sleeps_at_once = false;
         io.hot.clear();
         match on.and_then(|key| Some((key, conns.get_mut(key)?.state.link_mut()?))) {
             Some((key, Link::Tcp(_))) => io.hot.push(Hot { key, idle: 1 }),
             Some((key, Link::Shm(link))) => link.watch(key, io),
+            Some((_, Link::Ucx(link))) => return !link.over_memory,
             Some(_) => {}
             None => (io.poll_distance, io.turns_to_poll) = (TURNS_PER_POLL[0], TURNS_PER_POLL[0]),
         }
+        false
     }
 
     /// Reads the connections that had data recently. Their edges still arrive, and may then find nothing left to read.

@@ -285,7 +285,7 @@ impl Lent {
         self.shared.wake.wake_up();
         let Self { core, shared, ready, wait, .. } = self;
         let _marked = Marked::new(shared, ready);
-        let run = Run { began: expected.now, budget, company: prepare(&mut core.borrow_mut(), &expected) };
+        let run = prepare(&mut core.borrow_mut(), &expected, budget);
 
         let now = || {
             let now = Instant::now();
@@ -333,16 +333,17 @@ impl Lent {
     }
 }
 
-/// Prepares the loop for a caller's turns, and returns whom they serve.
+/// Prepares the loop for a caller's turns.
 #[inline]
-fn prepare(core: &mut Core, expected: &Expected<'_>) -> Company {
+fn prepare(core: &mut Core, expected: &Expected<'_>, budget: Duration) -> Run {
     core.io.now = expected.now;
-    core.expect_input(expected.only);
-    match expected.only {
+    let is_remote = core.expect_input(expected.only);
+    let company = match expected.only {
         Some(_) => Company::Alone,
         None if core.io.staged.is_empty() => Company::Waiters,
         None => Company::Senders,
-    }
+    };
+    Run { began: expected.now, budget, company, is_remote }
 }
 
 /// Runs one turn without tasks.

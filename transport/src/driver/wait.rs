@@ -43,6 +43,9 @@ const TIME_SLICE: Duration = Duration::from_micros(25);
 /// A lone caller spins for this long before it first offers its core. Most answers over shared memory are there by then.
 const OFFER_AFTER: Duration = Duration::from_micros(5);
 
+/// The same over UCX's network transports. A small call over RDMA has its answer by then, and its server rarely needs this core.
+const OFFER_AFTER_REMOTE: Duration = Duration::from_micros(15);
+
 /// An offer that takes longer has run another thread.
 const SWITCHED: Duration = Duration::from_micros(3);
 
@@ -151,6 +154,8 @@ pub(super) struct Run {
     /// How long the loop may spin after its last work, in this run or an earlier one.
     pub(super) budget: Duration,
     pub(super) company: Company,
+    /// The caller is alone, and its connection uses one of UCX's network transports.
+    pub(super) is_remote: bool,
 }
 
 /// For whom a caller runs the loop.
@@ -299,7 +304,8 @@ impl Wait {
             }
         }
 
-        if run.company != Company::Alone || peer_needs_core || self.shares_core || waited >= OFFER_AFTER {
+        let is_crowded = run.company != Company::Alone || peer_needs_core || self.shares_core;
+        if is_crowded || waited >= if run.is_remote { OFFER_AFTER_REMOTE } else { OFFER_AFTER } {
             self.state = State::Offering { since, at: now };
             return Step::OfferCore;
         }

@@ -23,6 +23,7 @@ struct Call {
     /// What an RDMA card moves from the start.
     bytes: usize,
     is_shared: bool,
+    is_remote: bool,
     peer_needs_core: bool,
     /// How long the first offer of the core takes. The others take no time.
     first_offer: Duration,
@@ -45,6 +46,7 @@ impl Call {
             input,
             bytes: if rng.u8(..3) == 0 { rng.usize(64 << 10..3 * MIB) } else { 0 },
             is_shared: rng.bool(),
+            is_remote: rng.bool(),
             peer_needs_core: rng.u8(..8) == 0,
             first_offer: us(if rng.u8(..40) == 0 { 3000 } else { rng.u64(..6) }),
         }
@@ -117,7 +119,7 @@ impl World {
         }
         assert!(self.now + LEASE < self.lease_ends && self.lease_ends <= self.now + 2 * LEASE);
 
-        let run = Run { began: self.now, budget: BUDGET, company };
+        let run = Run { began: self.now, budget: BUDGET, company, is_remote: call.is_remote };
         let mut step = Step::Turn;
         loop {
             let event = if step == Step::Turn { self.turn(call, sent) } else { self.offer(call, sent) };
@@ -165,7 +167,8 @@ impl World {
             Event::Turned { progress: Progress::Idle, peer_needs_core, .. } => {
                 let waited = self.now - *self.idle_since.get_or_insert(self.now);
                 self.check_idle_turn(waited, step);
-                let must_offer = peer_needs_core || run.company != Company::Alone || waited >= OFFER_AFTER;
+                let limit = if run.is_remote { OFFER_AFTER_REMOTE } else { OFFER_AFTER };
+                let must_offer = peer_needs_core || run.company != Company::Alone || waited >= limit;
                 assert!(step != Step::Turn || !must_offer, "it keeps its core");
             }
             Event::Turned { progress, is_answered, .. } => {
@@ -255,6 +258,8 @@ fn a_caller_offers_its_core_at_once_while_that_runs_another_thread_and_pauses_if
         world.offered_after
     });
     assert_eq!(offers, [TURN + OFFER_AFTER, TURN, TURN + OFFER_AFTER].map(Some));
+    world.call(Call { is_remote: true, ..Call::taking(us(10)) });
+    assert_eq!(world.offered_after, None);
 
     let stalled = Call { first_offer: STALLED * 3, ..Call::taking(us(10)) };
     let ends = [End::Caller, End::Caller, End::Caller, End::GaveBack(64), End::GaveBack(256)];
