@@ -283,7 +283,11 @@ impl Lent {
         let WaitPolicy::Adaptive { spin: budget } = self.shared.wait_policy() else { return Outcome::NeedsThread };
         self.renew(expected.now);
         self.shared.wake.wake_up();
-        let Self { core, shared, ready, wait, .. } = self;
+        if self.wait.yields_first() {
+            return Outcome::Yield;
+        }
+
+        let Self { core, shared, ready, wait, wakes, .. } = self;
         let _marked = Marked::new(shared, ready);
         let run = prepare(&mut core.borrow_mut(), &expected, budget);
 
@@ -316,6 +320,10 @@ impl Lent {
 
             match step {
                 Step::Turn | Step::OfferCore => {}
+                Step::Leave(Outcome::Yield) if progress == Progress::Read && !wakes.is_empty() => {
+                    wait.defer_wakes();
+                    break Outcome::Yield;
+                }
                 Step::Leave(outcome) => break outcome,
                 Step::GiveBack { pause } => {
                     handover.signals().demand.pause(pause);

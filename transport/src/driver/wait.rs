@@ -208,6 +208,8 @@ pub(super) enum Step {
 enum State {
     /// The last turn had work, or no caller waits.
     Working,
+    /// The last run has read answers, whose callers are woken together with the next leader.
+    Waking,
     /// The loop has had no work since then.
     Spinning { since: Instant },
     /// It spins, and has offered its core `at` that time.
@@ -237,7 +239,23 @@ impl Wait {
     /// Returns true if the last turn has found nothing for a caller that still waits.
     #[inline]
     pub(super) fn is_spinning(&self) -> bool {
-        !matches!(self.state, State::Working)
+        matches!(self.state, State::Spinning { .. } | State::Offering { .. })
+    }
+
+    /// Notes that a run has ended after a turn with work, and that the callers of its answers have not been woken yet.
+    pub(super) fn defer_wakes(&mut self) {
+        self.state = State::Waking;
+    }
+
+    /// Returns true if a leader should yield instead of beginning a run. It would otherwise send the first of those callers' next
+    /// requests alone, or give its core away while they are ready.
+    #[inline]
+    pub(super) fn yields_first(&mut self) -> bool {
+        let is_waking = matches!(self.state, State::Waking);
+        if is_waking {
+            self.state = State::Working;
+        }
+        is_waking
     }
 
     /// Decides on the next step. Few steps depend on the time, and fewer on the `new_bytes` of [`Overtime::judge`].
@@ -290,7 +308,7 @@ impl Wait {
         new_bytes: impl FnOnce() -> usize,
     ) -> Step {
         let (since, waited) = match self.state {
-            State::Working => (now, Duration::ZERO),
+            State::Working | State::Waking => (now, Duration::ZERO),
             State::Spinning { since } | State::Offering { since, .. } => (since, now.saturating_duration_since(since)),
         };
         if waited >= run.budget {

@@ -41,6 +41,10 @@ impl DeferredWakes {
         true
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
     pub(crate) fn flush(&self) {
         let wakers = std::mem::take(&mut *self.0.lock());
         for waker in wakers {

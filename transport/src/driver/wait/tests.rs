@@ -72,6 +72,7 @@ struct World {
     idle_since: Option<Instant>,
     /// The current wait has found a transfer.
     has_transfer: bool,
+    has_deferred_wakes: bool,
     misses: u32,
     /// The time of all turns so far.
     busy: Duration,
@@ -82,7 +83,7 @@ struct World {
 impl World {
     fn new() -> Self {
         let now = Instant::now();
-        let (demand, idle_since, has_transfer, misses, busy, offered_after) = Default::default();
+        let (demand, idle_since, has_transfer, has_deferred_wakes, misses, busy, offered_after) = Default::default();
         Self {
             now,
             demand,
@@ -90,6 +91,7 @@ impl World {
             lease_ends: now,
             idle_since,
             has_transfer,
+            has_deferred_wakes,
             misses,
             busy,
             offered_after,
@@ -119,6 +121,9 @@ impl World {
         }
         assert!(self.now + LEASE < self.lease_ends && self.lease_ends <= self.now + 2 * LEASE);
 
+        assert_eq!(self.wait.yields_first(), std::mem::take(&mut self.has_deferred_wakes));
+        assert!(!self.wait.yields_first(), "a leader yields once for a batch");
+
         let run = Run { began: self.now, budget: BUDGET, company, is_remote: call.is_remote };
         let mut step = Step::Turn;
         loop {
@@ -132,6 +137,13 @@ impl World {
 
             match step {
                 Step::Turn | Step::OfferCore => {}
+                Step::Leave(Outcome::Yield)
+                    if call.is_shared && matches!(event, Event::Turned { progress: Progress::Read, .. }) =>
+                {
+                    self.wait.defer_wakes();
+                    self.has_deferred_wakes = true;
+                    return None;
+                }
                 Step::Leave(outcome) => return (outcome == Outcome::Done).then_some(End::Caller),
                 Step::GiveBack { pause } => {
                     self.demand.pause(pause);
