@@ -12,7 +12,8 @@ pub enum WaitPolicy {
     Busy,
     /// Spins for `spin` after the last traffic, then sleeps. This is the default, with 50 us: longer than a round trip
     /// on one host, and shorter than the time it takes to wake another core. While that finds no work, as on a core that
-    /// the peer needs, it sleeps at once and only tries now and then.
+    /// the peer needs, it sleeps at once and only tries now and then. While an RDMA card moves its bytes, it spins for
+    /// up to 100 us longer.
     Adaptive {
         /// How long to spin. At most 4 s.
         spin: Duration,

@@ -33,8 +33,8 @@ pub enum ConnectionType {
 /// With the default dispatchers, a task that awaits a call or the next message of a stream runs the event loop of its channel on its
 /// own thread.
 ///
-/// - A waiting task spins for at most the `spin` time of the wait policy. A task that makes one call after another yields to the
-///   other tasks of its thread every 25 us.
+/// - A waiting task spins for at most the `spin` time of the wait policy, and for up to 100 us more during a transfer over RDMA.
+///   In that further time, and if it makes one call after another, it yields to the other tasks of its thread every 25 us.
 /// - While it spins, it offers its core to other threads. If answers take longer than the spin, or another thread often keeps the
 ///   core, the dispatcher's thread reads the next answers and wakes their tasks.
 /// - If a task blocks its thread, the dispatcher's thread takes the loop back within 2 ms. The other calls of that dispatcher can

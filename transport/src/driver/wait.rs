@@ -384,7 +384,7 @@ impl Wait {
         }
     }
 
-    /// Notes a call that has its answer, and returns true if it belongs to a [burst](burst).
+    /// Notes a call that has its answer, and returns true if it belongs to a [burst](mod@burst).
     pub(super) fn is_burst(&mut self, now: Instant, budget: Duration, call: Completed) -> bool {
         // The caller may work for as long as it may wait.
         self.burst.note(now, budget.min(LEASE) * 2, call)
