@@ -49,9 +49,6 @@ const READS_PER_TURN: usize = 8;
 /// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
 const HOST_TURNS: usize = 3;
 
-/// How many frames callers send during one sleep of the thread. The next one wakes it, so that the rest of a series leaves in batches.
-const SENDS_PER_SLEEP: u32 = 4;
-
 /// The part of a lending dispatcher that any thread may use.
 pub(crate) struct Signals {
     dispatcher: Weak<dispatcher::Shared>,
@@ -112,7 +109,7 @@ impl Lender {
             was_borrowed: false,
             host: None,
             is_recalled: false,
-            sends_left: 0,
+            has_sent_armed: false,
         };
         Ok(Self { handover, standby, lent: Some(Box::new(lent)) })
     }
@@ -128,7 +125,7 @@ impl Lender {
         lent.host.take_if(|_| self.handover.signals().host_has_left.load(Relaxed));
         self.handover.signals().is_hosted.store(lent.host.is_some(), Relaxed);
         lent.is_recalled = false;
-        lent.sends_left = SENDS_PER_SLEEP;
+        lent.has_sent_armed = false;
         lent.watch(true);
         self.handover.lend(lent);
         self.handover.signals().waiting_host.wake();
@@ -164,8 +161,8 @@ pub(crate) struct Lent {
     host: Option<Waker>,
     /// The host has found work for the thread.
     is_recalled: bool,
-    /// See [`SENDS_PER_SLEEP`].
-    sends_left: u32,
+    /// A caller has sent a frame during this sleep of the thread. The next one wakes it, so that a series leaves in batches.
+    has_sent_armed: bool,
 }
 
 // SAFETY: other threads reach this value only between `lend` and `take_back` in `Lender::sleep`, one at a time under the
@@ -220,8 +217,9 @@ impl Lent {
     /// A UCX worker needs arming again only after it has signalled an event. But an operation that has not ended may need progress
     /// that no event asks for.
     pub(super) fn send_armed(&mut self, act: impl FnOnce(&mut Core) -> bool) -> bool {
-        let Some(left) = self.sends_left.checked_sub(1) else { return false };
-        self.sends_left = left;
+        if std::mem::replace(&mut self.has_sent_armed, true) {
+            return false;
+        }
 
         let core = &mut *self.core.borrow_mut();
         let next_timer = core.io.timers.next();
@@ -278,7 +276,7 @@ impl Lent {
     }
 
     /// Runs the loop until a caller has an answer, or spinning is over.
-    #[inline]
+    #[inline(always)]
     pub(super) fn run(&mut self, handover: &Handover<Box<Self>>, expected: Expected<'_>) -> Outcome {
         let WaitPolicy::Adaptive { spin: budget } = self.shared.wait_policy() else { return Outcome::NeedsThread };
         self.renew(expected.now);
