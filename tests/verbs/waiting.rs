@@ -10,8 +10,9 @@ use std::{
 
 use libtest_mimic::Trial;
 use ucrpc::{
-    CallContext, Channel, Dispatcher, DispatcherConfig, LocalDispatcher, Server, Status, WaitPolicy, raw::Place,
-    transport::DispatcherStats,
+    CallContext, Channel, Dispatcher, DispatcherConfig, LocalDispatcher, Server, Status, WaitPolicy,
+    raw::Place,
+    transport::{DispatcherStats, ListenConfig},
 };
 
 use crate::{
@@ -35,7 +36,8 @@ pub async fn run(name: &str) {
     match name {
         AFTER_A_PAUSE => call_after_pauses().await,
         TOGETHER => {
-            let on_both = || ["tcp", "auto"].map(answer_together);
+            let on_both =
+                || [("tcp", "tcp"), ("auto", "rc_verbs/sim0")].map(|(scheme, path)| answer_together(scheme, path));
             tokio::task::spawn_blocking(on_both).await.expect("no panic");
         }
         _ => panic!("there is no case {name}"),
@@ -126,18 +128,22 @@ impl Wake for Caller {
     }
 }
 
-/// Both sides share one thread, so the requests of one turn leave together, and so do their responses.
-fn answer_together(scheme: &str) {
+/// Both sides share one thread, so the server finds all requests at once, and the client most responses.
+fn answer_together(scheme: &str, path: &str) {
     const CALLERS: usize = 12;
 
     let local = LocalDispatcher::new(DispatcherConfig::default()).expect("a dispatcher");
     let on = local.handle();
     local.block_on(async {
         let server = Server::builder().service(EchoServer::new(Kinds)).on(&on);
+        let server = server.transport(ListenConfig::default().connection(store::connection(PATIENCE / 2)));
         let server = server.listen(format!("{scheme}://127.0.0.1:0")).start().expect("a server");
-        let channel = Channel::builder(server.address()).on(&on).timeout(PATIENCE).connect().await.expect("a channel");
+        let channel = Channel::builder(server.address()).on(&on).transport(store::connection(PATIENCE / 2));
+        let channel = channel.timeout(PATIENCE).connect().await.expect("a channel");
+        channel.connected().await.expect("a connection");
         let client = EchoClient::new(channel.clone());
         client.echo(request("")).await.expect("a first call");
+        assert!(store::path(&client).contains(path), "{}", store::path(&client));
 
         let woken = Arc::<Mutex<Vec<_>>>::default();
         let start = |number| {
@@ -151,8 +157,12 @@ fn answer_together(scheme: &str) {
             on.sleep_until(Instant::now() + Duration::from_millis(1)).await;
         }
 
-        let expected: Vec<_> = (0..CALLERS).map(|number| (number, 0)).collect();
-        assert_eq!(*woken.lock().expect("no panic"), expected, "over {}", store::path(&client));
+        let (order, mut left): (Vec<_>, Vec<_>) = woken.lock().expect("no panic").iter().copied().unzip();
+        assert_eq!(order, Vec::from_iter(0..CALLERS), "over {path}");
+        // A batch leaves the table before any of its callers is woken. The server may send its first and last response alone.
+        left.dedup();
+        assert!(left.len() <= 3, "over {path}, batches have left {left:?}");
+
         for (call, kind) in calls.into_iter().zip(KINDS.into_iter().cycle()) {
             let payload = call.await.ok().map(|response| response.payload.clone());
             assert_eq!(payload, (kind != "error").then(|| kind.into()));
