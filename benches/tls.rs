@@ -2,9 +2,6 @@
 //!
 //! Client and server have a thread each in this process, and talk over `tcp://`. Both show a P-256 certificate.
 
-#[path = "../tests/util/certs.rs"]
-mod certs;
-
 #[allow(missing_docs, unreachable_pub, reason = "generated")]
 mod api {
     ucrpc::include_proto!("ucrpc.example");
@@ -18,13 +15,14 @@ use std::{
 
 use futures_util::future::join_all;
 use measure::{Case, Figures, Rounds, Side};
+use testkit::certs;
 use ucrpc::{
     Address, Bytes, CallContext, Channel, Dispatcher, DispatcherConfig, LocalDispatcher, Server, Status, Tls,
     WaitPolicy,
     transport::{ConnectionConfig, ListenConfig},
 };
 
-use self::api::{
+use crate::api::{
     EchoRequest, EchoResponse,
     echo_client::EchoClient,
     echo_server::{Echo, EchoServer},

@@ -1,7 +1,5 @@
 //! `ucrpc perf compare --addr`, against a `ucrpc perf server` on the loopback interface.
 
-#[path = "../../tests/util/ports.rs"]
-mod ports;
 mod util;
 
 use std::{
@@ -12,6 +10,7 @@ use std::{
 };
 
 use serde_json::Value;
+use testkit::ports;
 use util::{Server, json, lines, number, run, run_with, stderr};
 
 const UCX: &[(&str, &str)] = &[("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "lo")];

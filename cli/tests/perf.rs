@@ -1,15 +1,12 @@
 //! `ucrpc perf server` and `ucrpc perf client`, run as programs.
 
-#[path = "../../tests/util/certs.rs"]
-mod certs;
-#[path = "../../tests/util/ports.rs"]
-mod ports;
 mod util;
 
 use std::{process::Stdio, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use testkit::{certs, ports};
 use util::{Relay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
 
 const FIELDS: &[&str] = &[

@@ -1,12 +1,10 @@
 //! Today's tool and each released one, each as the other's server. `cargo xtask test released` builds the released ones.
 
-#[path = "../../tests/util/certs.rs"]
-mod certs;
-#[path = "../../tests/util/releases.rs"]
-mod releases;
 mod util;
 
 use std::process::{Output, Stdio};
+
+use testkit::{certs, releases};
 
 use util::{Server, finish, json, number, stderr, ucrpc_at};
 

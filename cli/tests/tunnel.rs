@@ -1,7 +1,5 @@
 //! `ucrpc tunnel` between programs that know nothing of it.
 
-#[path = "../../tests/util/ports.rs"]
-mod ports;
 mod util;
 
 use std::{
@@ -13,7 +11,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ports::free_port;
+use testkit::ports::free_port;
+
 use util::{finish, ucrpc};
 
 /// Ends its process when it is dropped.

@@ -1,8 +1,6 @@
 //! What clients see on the port of a server, next to its calls.
 
 mod operator;
-#[path = "../../tests/util/ports.rs"]
-mod ports;
 mod tls;
 mod util;
 
@@ -14,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use testkit::ports;
 use ucrpc_http::Http;
 use ucrpc_rpc::{Channel, Server, call::MethodName, client::RawCaller, wire::Limits};
 use ucrpc_transport::{Dispatcher, DispatcherConfig};

@@ -1,15 +1,14 @@
 //! This suite's part of the test bed: its backends, pairs of connections, and a process that echoes.
 
 use bytes::Bytes;
-use ucrpc::transport::{
-    Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, ListenConfig, Listener, Transport,
-};
-
-pub(super) use crate::test_bed::Bed;
-use crate::{
+use testkit::{
     backends::{Backend, UCX, UCX_TCP},
+    bed::Bed,
     block_on::block_on,
     child::Peer,
+};
+use ucrpc::transport::{
+    Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, ListenConfig, Listener, Transport,
 };
 
 const CM: Backend = Backend { name: "ucx-cm-all", listen: "ucx+cm://127.0.0.1:0", lane: "cm", ..UCX };
@@ -21,41 +20,36 @@ pub(super) fn dispatcher(name: &str) -> Dispatcher {
     Dispatcher::spawn(DispatcherConfig::default().name(name.to_owned())).unwrap()
 }
 
-impl Bed {
-    pub(super) fn new() -> Self {
-        Self::spawn(&CM, DispatcherConfig::default(), DispatcherConfig::default())
-    }
+pub(super) fn new_bed() -> Bed {
+    Bed::spawn(&CM, DispatcherConfig::default(), DispatcherConfig::default())
+}
 
-    /// For cases that open a connection after another one has ended. A UCX with assertions may abort if two workers of a
-    /// process reuse a descriptor of its connection manager (`async.c:643`, see `docs/rdma.md`).
-    pub(super) fn on_one_dispatcher() -> Self {
-        let both = dispatcher("both");
-        Self { backend: &CM, server: both.clone(), client: both, config: DispatcherConfig::default(), tls: None }
-    }
+/// For cases that open a connection after another one has ended. A UCX with assertions may abort if two workers of a
+/// process reuse a descriptor of its connection manager (`async.c:643`, see `docs/rdma.md`).
+pub(super) fn on_one_dispatcher() -> Bed {
+    let both = dispatcher("both");
+    Bed { backend: &CM, server: both.clone(), client: both, config: DispatcherConfig::default(), tls: None }
+}
 
-    pub(super) fn listen(&self, config: ListenConfig) -> Listener {
-        self.server.listen(any_port(), config).unwrap()
-    }
+/// Unlike [`Bed::pair`], these keep the default deadlines, and check that the connection manager has opened them.
+pub(super) fn pair(bed: &Bed) -> (Connection, Connection) {
+    pair_with(bed, ConnectionConfig::default(), ConnectionConfig::default())
+}
 
-    pub(super) fn pair(&self) -> (Connection, Connection) {
-        self.pair_with(ConnectionConfig::default(), ConnectionConfig::default())
-    }
+pub(super) fn pair_with(bed: &Bed, client: ConnectionConfig, server: ConnectionConfig) -> (Connection, Connection) {
+    let mut listener = bed.listen(ListenConfig::default().connection(server));
+    pair_on(bed, &mut listener, client)
+}
 
-    pub(super) fn pair_with(&self, client: ConnectionConfig, server: ConnectionConfig) -> (Connection, Connection) {
-        let mut listener = self.listen(ListenConfig::default().connection(server));
-        self.pair_on(&mut listener, client)
+pub(super) fn pair_on(bed: &Bed, listener: &mut Listener, client: ConnectionConfig) -> (Connection, Connection) {
+    let client = bed.client.connect(listener.local_address(), client).blocking().unwrap();
+    let server = listener.blocking_accept().unwrap();
+    for end in [&client, &server] {
+        let transport = end.transport().unwrap();
+        assert!(matches!(transport, Transport::Ucx(lanes) if lanes.contains(CM.lane)), "{transport}");
+        assert!(end.info().unwrap().peer.is_some_and(|peer| peer.ip().is_loopback()));
     }
-
-    pub(super) fn pair_on(&self, listener: &mut Listener, client: ConnectionConfig) -> (Connection, Connection) {
-        let client = self.client.connect(listener.local_address(), client).blocking().unwrap();
-        let server = listener.blocking_accept().unwrap();
-        for end in [&client, &server] {
-            let transport = end.transport().unwrap();
-            assert!(matches!(transport, Transport::Ucx(lanes) if lanes.contains(CM.lane)), "{transport}");
-            assert!(end.info().unwrap().peer.is_some_and(|peer| peer.ip().is_loopback()));
-        }
-        (client, server)
-    }
+    (client, server)
 }
 
 pub(super) fn any_port() -> Address {

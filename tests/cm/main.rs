@@ -3,23 +3,7 @@
 //! Each case runs in a process of its own, because UCX reads its settings once per process, and aborts on misuse. To
 //! run one case in this process, for a debugger, set `UCRPC_CHILD=ucx-cm-tcp/frames_come_back_unchanged`.
 
-#[path = "../util/backends.rs"]
-mod backends;
 mod bed;
-#[path = "../util/block_on.rs"]
-mod block_on;
-#[path = "../util/child.rs"]
-mod child;
-#[path = "../util/frames.rs"]
-#[allow(dead_code, reason = "other suites use more of it")]
-mod frames;
-#[path = "../util/scale.rs"]
-mod scale;
-#[path = "../util/test_bed.rs"]
-mod test_bed;
-#[path = "../util/wait.rs"]
-#[allow(dead_code, reason = "other suites use more of it")]
-mod wait;
 
 use std::{
     process::ExitCode,
@@ -28,17 +12,14 @@ use std::{
 
 use bytes::Bytes;
 use libtest_mimic::Trial;
+use testkit::{bed::finish, block_on::block_on, child, frames::random_bytes, scale::scaled, wait};
 use ucrpc::transport::{
     Address, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, Keepalive, ListenConfig, LocalDispatcher, SendError,
     framing::{Cut, Detect, Framer},
 };
 
-use crate::{
-    bed::{BACKENDS, Bed, any_port, dispatcher, exchange, peer, start_peer},
-    block_on::block_on,
-    frames::random_bytes,
-    scale::scaled,
-    wait::finish,
+use crate::bed::{
+    BACKENDS, any_port, dispatcher, exchange, new_bed, on_one_dispatcher, pair, pair_on, pair_with, peer, start_peer,
 };
 
 const CASES: &[(&str, fn())] = &[
@@ -80,8 +61,8 @@ fn run(_backend: &str, case: &str) {
 }
 
 fn echo() {
-    let bed = Bed::new();
-    let (mut client, mut server) = bed.pair();
+    let bed = new_bed();
+    let (mut client, mut server) = pair(&bed);
     for i in 0..1000_u32 {
         client.try_send(i.to_le_bytes().to_vec()).unwrap();
         let frame = server.blocking_recv().unwrap();
@@ -96,10 +77,10 @@ fn echo() {
 
 /// Sends a frame. It arrives in one piece, because this protocol does not say where the head ends.
 fn sizes() {
-    let bed = Bed::new();
+    let bed = new_bed();
     let largest: usize = scaled(32 << 20, 256 << 20);
     let config = ConnectionConfig::default().max_message(largest as u64);
-    let (mut client, mut server) = bed.pair_with(config.clone(), config);
+    let (mut client, mut server) = pair_with(&bed, config.clone(), config);
     for (i, middle) in
         [0, 1, 64, 512, 1 << 10, 4 << 10, 8 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 8 << 20].iter().enumerate()
     {
@@ -121,8 +102,8 @@ fn sizes() {
 
 /// Small frames overtake large ones on the way, but reach the application in order.
 fn order() {
-    let bed = Bed::new();
-    let (client, mut server) = bed.pair();
+    let bed = new_bed();
+    let (client, mut server) = pair(&bed);
     let frames = scaled(600_u64, 3000);
     let length = |i: u64| [8, 100, 0, 3000, 40_000, 8, 8, 300_000, 1_000_000, 8][(i.wrapping_mul(i) % 10) as usize];
     let sender = client.sender();
@@ -145,8 +126,8 @@ fn order() {
 }
 
 fn close_with_data_in_flight() {
-    let bed = Bed::new();
-    let (client, mut server) = bed.pair();
+    let bed = new_bed();
+    let (client, mut server) = pair(&bed);
     let frames = 500_usize;
     let sender = client.sender();
     let sending = std::thread::spawn(move || {
@@ -168,10 +149,10 @@ fn close_with_data_in_flight() {
 }
 
 fn both_close() {
-    let bed = Bed::on_one_dispatcher();
+    let bed = on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default());
     for _ in 0..50 {
-        let (client, server) = bed.pair_on(&mut listener, ConnectionConfig::default());
+        let (client, server) = pair_on(&bed, &mut listener, ConnectionConfig::default());
         client.try_send(&b"last"[..]).unwrap();
         server.try_send(&b"words"[..]).unwrap();
         let closing = std::thread::spawn(move || block_on(client.close()));
@@ -184,11 +165,11 @@ fn both_close() {
 
 /// A receiver that takes nothing stops its sender. When it continues, everything arrives.
 fn flow() {
-    let bed = Bed::on_one_dispatcher();
+    let bed = on_one_dispatcher();
     let window = 1 << 20;
     let small = ConnectionConfig::default().recv_window_bytes(window).recv_window_frames(256);
     for len in [0_usize, 16, 3000, 100_000, 2_000_000] {
-        let (client, mut server) = bed.pair_with(ConnectionConfig::default(), small.clone());
+        let (client, mut server) = pair_with(&bed, ConnectionConfig::default(), small.clone());
         let mut sent = 0_u64;
         let mut quiet = Instant::now();
         // Send until nothing has moved for a while.
@@ -237,11 +218,11 @@ impl Framer for Letters {
 
 /// One message may hold several frames. An incomplete frame ends only its own connection.
 fn framer() {
-    let bed = Bed::on_one_dispatcher();
+    let bed = on_one_dispatcher();
     let config = ConnectionConfig::default().framer(Letters);
     let mut listener = bed.listen(ListenConfig::default().connection(config));
-    let (bad, mut bad_server) = bed.pair_on(&mut listener, ConnectionConfig::default());
-    let (client, mut server) = bed.pair_on(&mut listener, ConnectionConfig::default());
+    let (bad, mut bad_server) = pair_on(&bed, &mut listener, ConnectionConfig::default());
+    let (client, mut server) = pair_on(&bed, &mut listener, ConnectionConfig::default());
     assert_eq!(server.info().unwrap().framing, Some("letters"));
     client.try_send(&b"L\x01\x02abbL\x00\x00L\x02\x00cc"[..]).unwrap();
     client.try_send(Frame::new(&b"L\x00\x04"[..], Bytes::from_static(b"body"))).unwrap();
@@ -250,7 +231,7 @@ fn framer() {
         assert_eq!((&frame.head[..], frame.body.into_bytes().unwrap()), (head.as_bytes(), Bytes::from(body)));
     }
     for bytes in [&b"L\x01\x01a"[..], &b"L\x01"[..], &b"L\x00\x00x"[..], &b"x"[..]] {
-        let (one, mut other) = bed.pair_on(&mut listener, ConnectionConfig::default());
+        let (one, mut other) = pair_on(&bed, &mut listener, ConnectionConfig::default());
         one.try_send(bytes).unwrap();
         let end = loop {
             match other.blocking_recv() {
@@ -368,7 +349,7 @@ fn connect_timeout() {
 }
 
 fn turned_away() {
-    let bed = Bed::on_one_dispatcher();
+    let bed = on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default().accept_queue(2));
     let mut open = Vec::new();
     for _ in 0..2 {
@@ -390,7 +371,7 @@ fn turned_away() {
 }
 
 fn listen() {
-    let bed = Bed::new();
+    let bed = new_bed();
     let listener = bed.listen(ListenConfig::default());
     let address = listener.local_address().clone();
     assert_ne!(address.host_port().unwrap().port, 0);
@@ -421,7 +402,7 @@ fn open_fds() -> usize {
 }
 
 fn cycles() {
-    let bed = Bed::on_one_dispatcher();
+    let bed = on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default());
     let settle = || {
         let deadline = Instant::now() + Duration::from_secs(10);
@@ -433,7 +414,7 @@ fn cycles() {
     };
     let mut after_some = 0;
     for cycle in 0..scaled(200, 1000) {
-        let (client, mut server) = bed.pair_on(&mut listener, ConnectionConfig::default());
+        let (client, mut server) = pair_on(&bed, &mut listener, ConnectionConfig::default());
         client.try_send(&b"hello"[..]).unwrap();
         assert_eq!(server.blocking_recv().unwrap().head, "hello");
         if cycle % 2 == 0 {

@@ -7,36 +7,20 @@
 
 #![allow(unreachable_pub, reason = "nothing is reachable from outside a test binary")]
 
-#[path = "../util/backends.rs"]
-mod backends;
 mod bed;
-#[path = "../util/block_on.rs"]
-mod block_on;
 mod cases;
-#[path = "../util/certs.rs"]
-mod certs;
-#[path = "../util/child.rs"]
-mod child;
-#[path = "../util/counters.rs"]
-mod counters;
-#[path = "../util/frames.rs"]
-mod frames;
-#[path = "../util/scale.rs"]
-mod scale;
-#[path = "../util/test_bed.rs"]
-mod test_bed;
 mod tools;
-#[path = "../util/wait.rs"]
-#[allow(dead_code, reason = "other suites use more of it")]
-mod wait;
 
 use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::Trial;
+use testkit::{
+    backends::{self, in_guest, verbs_or},
+    child,
+};
 
 use self::{
-    backends::{in_guest, verbs_or},
-    bed::{BACKENDS, Backend, Bed},
+    bed::{BACKENDS, Backend, new_bed},
     cases::{Case, On},
 };
 
@@ -73,7 +57,7 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
 
 fn run(backend: &str, case: &str) {
     let case = cases::all().find(|c| c.name == case).expect("a known case");
-    let bed = Bed::new(backends::named(verbs_or(BACKENDS), backend));
+    let bed = new_bed(backends::named(verbs_or(BACKENDS), backend));
     (case.run)(&bed);
     bed.finish();
 }

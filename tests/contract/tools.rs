@@ -1,4 +1,4 @@
-//! Tools of the cases: polling futures by hand, counting the process's resources, and everything in `util/`.
+//! Tools of the cases: polling futures by hand, counting the process's resources, and what they use of the test kit.
 
 use std::{
     future::Future,
@@ -12,14 +12,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Sender};
-
-pub(crate) use crate::{
+pub(crate) use testkit::{
     block_on::{Unpark, block_on},
     frames::{Rng, Sum, check_numbered, numbered, random_bytes, sizes_around},
     scale::scaled,
     wait::eventually,
 };
+use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Sender};
 
 /// Sends a frame and receives it on the other side.
 pub fn exchange(from: &Sender, to: &mut Connection, head: Bytes, body: impl Into<Body>) {

@@ -6,14 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::{backends::TCP, wait::eventually};
 use ucrpc::raw::call::{CallOptions, MethodName, Reply};
 use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::server::ServerBuilder;
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc::raw::wire::MessageBuf;
 use ucrpc::{CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Service, Status};
-
-use crate::{backends::TCP, test_bed, wait::eventually};
 
 pub type Handler = Box<dyn Fn(CallContext, Bytes) -> ReplyFuture + Send + Sync>;
 
@@ -71,7 +70,7 @@ pub fn reply(context: CallContext, message: &[u8]) -> ReplyFuture {
 
 /// The dispatchers of server and client, a channel that is attacked, and one that must not notice.
 pub struct Bed {
-    pub on: test_bed::Bed,
+    pub on: testkit::bed::Bed,
     pub server: Server,
     /// The channel whose connection is attacked.
     pub channel: Channel,
@@ -82,7 +81,7 @@ pub struct Bed {
 impl Bed {
     pub fn new(server: ServerBuilder) -> Self {
         without_backtraces();
-        let on = test_bed::Bed::spawn(&TCP, DispatcherConfig::default(), DispatcherConfig::default());
+        let on = testkit::bed::Bed::spawn(&TCP, DispatcherConfig::default(), DispatcherConfig::default());
         let server = server.on(&on.server).listen(TCP.listen).start().unwrap();
         let connect = || Self::channel_on(&on.client, &server);
         let (channel, witness) = (connect(), connect());

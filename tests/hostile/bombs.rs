@@ -8,12 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use testkit::wait::eventually;
 use ucrpc::raw::codec::CompressType;
 use ucrpc::raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse};
 use ucrpc::{Code, DispatcherConfig, LocalDispatcher, Server};
 
 use crate::bed::{Bed, Closures, DESCRIPTOR, call, reply};
-use crate::wait::eventually;
 
 const MIB: usize = 1 << 20;
 

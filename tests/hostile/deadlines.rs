@@ -6,12 +6,9 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
+use testkit::echo::{EchoClient, EchoRequest, EchoResponse, echo_server};
 use ucrpc::transport::{ConnectionConfig, Dispatcher, DispatcherConfig, spawn_local};
 use ucrpc::{CallContext, Channel, Code, Server, Status};
-
-ucrpc::include_proto!("ucrpc.example");
-
-use self::echo_client::EchoClient;
 
 const CALLS: usize = 100_000;
 

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::wait::{eventually, yield_once};
 use ucrpc::raw::call::{RawResponse, Reply};
 use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
@@ -23,7 +24,6 @@ use ucrpc::{
 };
 
 use crate::bed::{Bed, Closures, PanicsInDrop, call, raw, reply};
-use crate::wait::{eventually, yield_once};
 
 /// The call gets an internal error, and the next one on the same connection succeeds.
 fn check_that_one_call_fails(bed: &Bed, channel: &Channel, method: &'static str) {

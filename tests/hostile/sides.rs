@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
+use testkit::{certs::Authority, wait::eventually};
 use ucrpc::raw::PrpcFramer;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, Signal, Step, parse};
@@ -16,8 +17,6 @@ use ucrpc::{Channel, Dispatcher, DispatcherConfig, Server, ServerBuilder, Status
 use ucrpc_transport::__private::as_side;
 
 use crate::bed::{Closures, DESCRIPTOR, call, is_alone, reply};
-use crate::certs::Authority;
-use crate::wait::eventually;
 
 const OFFER: u32 = 1;
 const JOIN: u32 = 2;

@@ -1,12 +1,5 @@
 //! Peers that begin frames and do not finish them, in brpc's frame format and in ucrpc's own.
 
-#[path = "../rpc/echo.rs"]
-#[allow(unreachable_pub, dead_code, unused_imports, reason = "the RPC suite's, which uses more of it")]
-mod echo;
-#[path = "../util/raw.rs"]
-#[allow(dead_code, reason = "other suites use more of it")]
-mod raw;
-
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
@@ -21,6 +14,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoServer, Service, Way},
+    raw::Raw,
+};
 use ucrpc::{
     Channel, Server,
     raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta},
@@ -28,11 +25,6 @@ use ucrpc::{
         Address, ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, PoolConfig,
         proto::header::{Kind, MAX_HEADER, encode_prefix},
     },
-};
-
-use self::{
-    echo::{EchoClient, EchoRequest, EchoServer, Service, Way},
-    raw::Raw,
 };
 
 /// The largest frames here.
@@ -200,7 +192,7 @@ fn an_unfinished_frame_without_progress_ends_its_connection() {
         assert!(is_closed(&mut half) && is_closed(&mut silent), "{scheme}, {wire:?}");
         dripping.join().unwrap();
         assert!(start.elapsed() >= Duration::from_millis(300), "{scheme}, {wire:?}");
-        crate::wait::eventually(&format!("all three are counted and freed: {scheme}, {wire:?}"), || {
+        testkit::wait::eventually(&format!("all three are counted and freed: {scheme}, {wire:?}"), || {
             let stats = bed.dispatcher.stats();
             (stats.unfinished_frames, stats.failed, bed.dispatcher.pool().stats().receive_in_use) == (3, 3, 0)
         });
@@ -253,7 +245,7 @@ fn unfinished_heads_stay_within_the_quota_and_let_large_bodies_in() {
             liar.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
             let mut written = 0;
             // A write also times out while the server gets no CPU.
-            crate::wait::eventually("the server takes its share", || {
+            testkit::wait::eventually("the server takes its share", || {
                 while let Ok(more @ 1..) = liar.write(&head[written..]) {
                     written += more;
                 }

@@ -9,16 +9,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use prost::Message;
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoResponse, echo_server},
+    wait::within,
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta, StreamSettings};
 use ucrpc::transport::PoolConfig;
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming};
 
-use self::echo_client::EchoClient;
 use crate::bed::is_alone;
-use crate::wait::within;
-
-ucrpc::include_proto!("ucrpc.example");
 
 const MIB: usize = 1 << 20;
 const CONNECTIONS: usize = 4;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use testkit::scale::scaled;
 use ucrpc::{Bytes, CallContext, Channel, Server, Status};
 
 use crate::{
@@ -12,7 +13,6 @@ use crate::{
         echo_server::{Echo, EchoServer},
         parent_line,
     },
-    scale::scaled,
     serving::until,
 };
 
@@ -72,7 +72,7 @@ fn page_faults(pid: u32) -> usize {
 }
 
 async fn a_cached_block_for_many_clients_takes_little_memory(over: &Over) {
-    let mut server = Peer::spawn(over, "block_cache");
+    let mut server = Peer::start(over.name, "block_cache");
     let address = server.read_line();
     let mut clients = Vec::new();
     for _ in 0..scaled(32, 320) {
@@ -88,7 +88,7 @@ async fn a_cached_block_for_many_clients_takes_little_memory(over: &Over) {
 }
 
 async fn huge_echoes_take_the_memory_of_one_request_and_one_response(over: &Over) {
-    let mut server = Peer::spawn(over, "block_cache");
+    let mut server = Peer::start(over.name, "block_cache");
     let client = connect(over, &server.read_line()).await;
     let processes = [("client", std::process::id()), ("server", server.pid())];
     let before = processes.map(|(_, pid)| status_bytes(pid, "VmRSS"));
@@ -106,7 +106,7 @@ async fn huge_echoes_take_the_memory_of_one_request_and_one_response(over: &Over
 async fn calls_in_a_row_reuse_their_buffers(over: &Over) {
     /// Bytes of the requests of one run. Without reuse, each of their pages is a fault, and so is each of the responses'.
     const RUN: usize = 64 * MIB;
-    let mut server = Peer::spawn(over, "block_cache");
+    let mut server = Peer::start(over.name, "block_cache");
     let client = connect(over, &server.read_line()).await;
     let faults = || page_faults(std::process::id()) + page_faults(server.pid());
     for (len, at_once) in [64 << 10, MIB, 3 * MIB, 8 * MIB].into_iter().flat_map(|len| [(len, 1), (len, 4)]) {

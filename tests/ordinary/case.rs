@@ -1,12 +1,10 @@
 //! Cases, the transports that they run over, and their second processes.
 
+use testkit::backends::{self, Backend};
+pub(crate) use testkit::child::{Peer, parent_line};
+pub(crate) use testkit::echo::{EchoRequest, EchoResponse, echo_client, echo_server};
 use tokio::runtime::Handle;
 use ucrpc::ServerBuilder;
-
-use crate::backends::{self, Backend};
-pub(crate) use crate::child::{Peer, parent_line};
-
-ucrpc::include_proto!("ucrpc.example");
 
 /// A transport under test, and the kind of server.
 pub struct Over {
@@ -72,10 +70,3 @@ macro_rules! cases {
 }
 
 pub(crate) use cases;
-
-impl Peer {
-    /// Runs the case with this name in another process.
-    pub fn spawn(over: &Over, case: &str) -> Self {
-        Self::start(over.name, case)
-    }
-}

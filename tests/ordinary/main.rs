@@ -7,16 +7,10 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
-#[path = "../util/backends.rs"]
-mod backends;
 mod buffers;
 mod callers;
 mod calls;
 mod case;
-#[path = "../util/certs.rs"]
-mod certs;
-#[path = "../util/child.rs"]
-mod child;
 mod concurrent;
 mod conversations;
 mod handlers;
@@ -24,19 +18,15 @@ mod memory;
 mod on_demand;
 mod parity;
 mod registration;
-#[path = "../util/scale.rs"]
-mod scale;
 mod serving;
 mod sides;
 
 use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::Trial;
+use testkit::{backends::in_guest, child, scale};
 
-use self::{
-    backends::in_guest,
-    case::{Case, EVERYWHERE, VERBS},
-};
+use self::case::{Case, EVERYWHERE, VERBS};
 
 const CASES: &[&[Case]] = &[
     buffers::CASES,

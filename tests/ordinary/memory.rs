@@ -100,7 +100,7 @@ async fn store(over: &Over) {
 
 /// A store in a process of its own, after its first call.
 async fn remote_store(over: &Over) -> (Peer, String, EchoClient) {
-    let mut server = Peer::spawn(over, "store");
+    let mut server = Peer::start(over.name, "store");
     let address = server.read_line();
     let client = connect(over, &address, &dispatcher()).await;
     client.echo(ask(CLEAR, 0)).await.unwrap();

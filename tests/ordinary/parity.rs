@@ -56,7 +56,7 @@ struct Remote {
 
 impl Remote {
     async fn start(over: &Over) -> Self {
-        let mut process = Peer::spawn(over, "mirror");
+        let mut process = Peer::start(over.name, "mirror");
         let session = Session::open(process.read_line()).await;
         session.wait_for(over.transport).await;
         Self { process, session }

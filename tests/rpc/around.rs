@@ -5,6 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way},
+    wait::eventually,
+};
 use ucrpc::raw::call::{RawResponse, Reply, Trace};
 use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::codec::{ChecksumType, CompressType};
@@ -14,9 +18,7 @@ use ucrpc::transport::{AlignedBuf, Purpose, RecvBuf};
 use ucrpc::{CallContext, Channel, Code, Server, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way};
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     interceptors_run_in_order_and_a_refusal_fails_one_call,

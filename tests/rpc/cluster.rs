@@ -25,14 +25,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
+use testkit::{
+    child,
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server},
+    wait::eventually,
+};
 use ucrpc::cluster::Endpoint;
 use ucrpc::raw::client::{Call, RawCaller};
 use ucrpc::{CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status};
 
 use crate::bed::{BACKENDS, Bed, Case, RunsOver};
-use crate::child;
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server};
-use crate::wait::eventually;
 
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[election::failovers::CASES, election::CASES], |at| at.name == "tcp"),
@@ -63,7 +65,7 @@ pub fn cases() -> impl Iterator<Item = &'static [Case]> {
 pub fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     // The guests with RDMA are too slow for these cases.
-    for (cases, runs_over) in TABLE.iter().filter(|_| !crate::backends::in_guest()) {
+    for (cases, runs_over) in TABLE.iter().filter(|_| !testkit::backends::in_guest()) {
         for backend in BACKENDS.iter().filter(|backend| runs_over(backend)) {
             trials.extend(cases.iter().copied().flatten().map(|(case, _)| {
                 let trial = child::trial(format!("cluster/{}/{case}", backend.name), backend.environment);

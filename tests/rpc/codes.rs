@@ -6,6 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use testkit::{echo::EchoResponse, wait::eventually};
 use ucrpc::raw::call::{MethodName, Reply};
 use ucrpc::raw::client::{Call, RawCaller, RetryOn, RetryPolicy};
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
@@ -14,12 +15,10 @@ use ucrpc::raw::{Origin, ServerInterceptor};
 use ucrpc::{CallContext, Code, Server, Service, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::EchoResponse;
 use crate::hostile::{connect, prpc, read_frame};
 
 use crate::recorded::{PLAIN, bytes};
 use crate::unary::request;
-use crate::wait::eventually;
 
 /// Only on `tcp`, as `hostile`.
 pub const CASES: &[Case] = cases![

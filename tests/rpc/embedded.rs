@@ -8,12 +8,14 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use testkit::{
+    calls::{bytes_of, request},
+    echo::{EchoClient, EchoRequest, EchoServer, Service, UNTIL_OPEN, Way},
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::{Channel, Code, LocalDispatcher, Server};
 
 use crate::bed::{Bed, Case, cases};
-use crate::calls::{bytes_of, request};
-use crate::echo::{EchoClient, EchoRequest, EchoServer, Service, UNTIL_OPEN, Way};
 use crate::raw::{Plain, check_streams};
 
 pub const CASES: &[Case] = cases![

@@ -3,14 +3,16 @@
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, UNTIL_OPEN, Way},
+    wait::{eventually, yield_once},
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::transport::{ConnectionConfig, Dispatcher, DispatcherConfig};
 use ucrpc::{CallContext, Channel, Code, Origin, RetryOn, RetryPolicy, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, UNTIL_OPEN, Way};
 use crate::unary::{bytes_of, request};
-use crate::wait::{eventually, yield_once};
 
 pub const CASES: &[Case] = cases![
     calls_and_their_handlers_end_at_the_deadline,

@@ -5,6 +5,10 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
+    wait::eventually,
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
 use ucrpc::raw::wire::{
@@ -15,9 +19,7 @@ use ucrpc::transport::{ConnectionConfig, Keepalive, ListenConfig};
 use ucrpc::{Channel, Code, Server};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way};
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 /// These run only on `tcp`, where this file can play the peer.
 pub const CASES: &[Case] = cases![

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 use futures_util::future::join_all;
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer},
+    wait::eventually,
+};
 use tokio::sync::Semaphore;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::{Bytes, CallContext, Channel, Code, Server, ServerBuilder, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     an_authenticator_that_waits_holds_up_only_its_client,

@@ -5,6 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
+    wait::eventually,
+};
 use tower::{ServiceBuilder, ServiceExt, service_fn};
 use ucrpc::raw::call::RawResponse;
 use ucrpc::raw::client::{RawCall, RawCaller};
@@ -13,9 +17,7 @@ use ucrpc::{CallContext, Channel, Code, Server, Status, Streaming};
 use ucrpc_http::{GrpcChannel, Http};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use crate::unary::request;
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     all_kinds_of_streams_pass_through_layers,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use tokio::sync::Notify;
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::call::Reply;
@@ -14,7 +15,6 @@ use ucrpc::raw::wire::Limits;
 use ucrpc::{CallContext, Code, Server, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use crate::unary::{bytes_of, request};
 
 pub const CASES: &[Case] =
@@ -73,7 +73,7 @@ fn beside_another_call(bed: &Bed, server: ServerBuilder, limits: Limits, check: 
     let client = EchoClient::new(channel.clone());
     client.echo(request("connects".into())).blocking().unwrap();
     let other = client.echo(request("wait".into())).into_future();
-    crate::wait::eventually("it runs", || server.stats().running == 1);
+    testkit::wait::eventually("it runs", || server.stats().running == 1);
     check(&client, &server);
     client.echo(request("still there".into())).blocking().unwrap();
     answers.0.notify_one();

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::{calls::bytes_of, certs::Authority, wait::eventually};
 use ucrpc::raw::call::{MethodName, RawMessage, Reply};
 use ucrpc::raw::client::Call;
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
@@ -17,9 +18,6 @@ use ucrpc::{
 };
 
 use crate::bed::{Bed, Case, cases};
-use crate::calls::bytes_of;
-use crate::certs::Authority;
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     loans_of_every_shape_arrive,

@@ -8,21 +8,9 @@
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod around;
-#[path = "../util/backends.rs"]
-mod backends;
 mod bed;
-#[path = "../util/calls.rs"]
-mod calls;
-#[path = "../util/certs.rs"]
-mod certs;
-#[path = "../util/child.rs"]
-mod child;
 mod cluster;
 mod codes;
-#[path = "../util/counters.rs"]
-#[expect(dead_code, reason = "this suite only counts sends")]
-mod counters;
-mod echo;
 mod embedded;
 mod ending;
 mod hostile;
@@ -34,29 +22,26 @@ mod proxy;
 mod raw;
 mod recorded;
 mod resilience;
-#[path = "../util/scale.rs"]
-mod scale;
 mod server;
 mod small;
 mod streaming;
 mod streams;
 mod stress;
-#[path = "../util/test_bed.rs"]
-mod test_bed;
 mod tls;
 mod unary;
-#[path = "../util/wait.rs"]
-mod wait;
 mod whole;
 mod windows;
 
 use std::process::ExitCode;
 
 use libtest_mimic::Trial;
+use testkit::{
+    backends::{self, verbs_or},
+    child,
+    scale::scaled,
+};
 
-use self::backends::verbs_or;
 use self::bed::{BACKENDS, Case, RunsOver};
-use self::scale::scaled;
 
 fn main() -> ExitCode {
     child::main(trials, run, std::time::Duration::from_secs(150))
@@ -113,7 +98,7 @@ const EVERYWHERE: &[&[Case]] = &[
 fn run(backend: &str, case: &str) {
     let mut cases = TABLE.iter().flat_map(|(tables, _)| *tables).copied().chain(cluster::cases()).flatten();
     let (_, run) = cases.find(|(n, _)| *n == case).expect("a known case");
-    let bed = bed::Bed::new(backends::named(verbs_or(BACKENDS), backend));
+    let bed = bed::new_bed(backends::named(verbs_or(BACKENDS), backend));
     run(&bed);
     bed.rest();
     bed.finish();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use testkit::{calls::bytes_of, wait::eventually};
 use ucrpc::raw::call::{MethodName, RawMessage, Reply};
 use ucrpc::raw::client::{Call, RawCaller};
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
@@ -11,8 +12,6 @@ use ucrpc::raw::wire::MessageBuf;
 use ucrpc::{CallContext, Channel, Code, RecvBuf, Server, ServerBuilder, Service, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::calls::bytes_of;
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     streams_carry_bytes_that_are_no_protobuf,

@@ -6,6 +6,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use testkit::{
+    echo::{EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
+    wait::eventually,
+};
 use ucrpc::raw::call::{MethodName, Reply};
 use ucrpc::raw::client::{Call, RawCaller};
 use ucrpc::raw::codec::decode_request;
@@ -19,10 +23,8 @@ use ucrpc::transport::{Address, spawn_local};
 use ucrpc::{CallContext, Channel, Code, Server, Service, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use crate::hostile::{connect, prpc, read_frame};
 use crate::unary::request;
-use crate::wait::eventually;
 use crate::whole::{Counter, LENGTHS, drain, lengths, names};
 
 /// Only on `tcp`, as `hostile`.

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way},
+    wait::eventually,
+};
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::call::MethodName;
 use ucrpc::raw::client::{Backoff, BudgetConfig, RawCall, RawCaller, RetryOn, RetryPolicy};
@@ -15,10 +19,8 @@ use ucrpc::transport::ListenConfig;
 use ucrpc::{CallContext, Channel, Code, Server, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way};
 use crate::ending::all;
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     a_channel_reconnects_when_its_server_is_back,

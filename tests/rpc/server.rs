@@ -4,15 +4,17 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way},
+    wait::{eventually, yield_once},
+};
 use ucrpc::raw::call::RawResponse;
 use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::{ClientInterceptor, EndedCall, ServerInterceptor};
 use ucrpc::{CallContext, Code, Server, Service as _, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way};
 use crate::unary::{bytes_of, request};
-use crate::wait::{eventually, yield_once};
 
 pub const CASES: &[Case] = cases![
     every_call_carries_the_identity_of_its_client,
@@ -290,6 +292,6 @@ fn a_handler_that_blocks_is_named_in_the_log(bed: &Bed) {
         let mut stranger = std::net::TcpStream::connect(at).unwrap();
         std::io::Write::write_all(&mut stranger, b"no protocol of ours").unwrap();
         let peer = format!("peer=\"{}\"", stranger.local_addr().unwrap());
-        crate::wait::eventually("the log names the peer", || !logged(&peer).is_empty());
+        testkit::wait::eventually("the log names the peer", || !logged(&peer).is_empty());
     }
 }

@@ -8,15 +8,17 @@ use std::task::{Context, Wake};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use testkit::{
+    counters::Counters,
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo},
+    wait::yield_once,
+};
 use ucrpc::{
     CallContext, Channel, Code, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server, ServerBuilder, Status,
 };
 
 use crate::bed::{Bed, Case, cases};
-use crate::counters::Counters;
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo};
 use crate::unary::{bytes_of, request};
-use crate::wait::yield_once;
 
 pub const CASES: &[Case] = cases![
     small_calls_time_out_and_are_cancelled,

@@ -5,15 +5,17 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use testkit::{
+    calls::check_stream,
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Service, Way, echo_server::Echo},
+    wait::eventually,
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::transport::{Dispatcher, spawn_local};
 use ucrpc::{CallContext, Channel, Code, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::calls::check_stream;
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Service, Way, echo_server::Echo};
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     messages_go_both_ways,
@@ -398,7 +400,7 @@ fn a_stream_breaks_when_its_server_stops(bed: &Bed) {
 fn streams_that_write_while_their_server_stops_learn_why(bed: &Bed) {
     const STREAMS: usize = 200;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
-    for _ in 0..crate::scale::scaled(3, 30) {
+    for _ in 0..testkit::scale::scaled(3, 30) {
         let server = bed.serve(Server::builder().service(EchoServer::new(Service::new(Way::Local).0)));
         let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
         let running = Arc::new(AtomicUsize::new(0));

@@ -3,6 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer},
+    wait::eventually,
+};
 use ucrpc::raw::client::{RawCaller, RetryOn, RetryPolicy};
 use ucrpc::raw::service::StreamOffer;
 use ucrpc::raw::streaming::StreamConfig;
@@ -10,9 +14,7 @@ use ucrpc::transport::spawn_local;
 use ucrpc::{CallContext, Channel, Code, Server, Status};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer};
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     a_server_can_write_and_close_a_stream,
@@ -357,7 +359,7 @@ fn no_message_is_missed_by_its_reader(bed: &Bed) {
     let open = client.echo(EchoRequest::default()).open_stream(StreamConfig::default());
     let (_, mut stream) = channel.block_on(open).unwrap();
     channel.block_on(async {
-        for round in 0..crate::scale::scaled(1_000, 5_000) {
+        for round in 0..testkit::scale::scaled(1_000, 5_000) {
             for _ in 0..3 {
                 stream.send(Bytes::from_static(b"ping")).await.unwrap();
             }

@@ -3,15 +3,17 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
+    wait::eventually,
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
 use ucrpc::{Channel, Code, Server};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way};
 use crate::proxy::Proxy;
 use crate::unary::bytes_of;
-use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![random_faults_lose_and_leak_nothing,];
 

@@ -9,16 +9,18 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use testkit::{
+    certs::{Authority, Issued},
+    echo::{EchoClient, EchoRequest},
+    wait::eventually,
+};
 use ucrpc::raw::client::RawCaller;
 use ucrpc::transport::{ConnectionConfig, ListenConfig};
 use ucrpc::{Bytes, Channel, Code, Server, ServerBuilder, Status, Tls};
 
 use crate::bed::{Bed, Case, cases};
-use crate::certs::{Authority, Issued};
-use crate::echo::{EchoClient, EchoRequest};
 use crate::identity;
 use crate::server::Log;
-use crate::wait::eventually;
 
 /// For the backends that begin on a TCP port.
 pub const ON_PORTS: &[Case] = cases![

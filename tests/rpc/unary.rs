@@ -1,6 +1,11 @@
 //! Calls with one request and one response.
 
 use bytes::Bytes;
+use testkit::{
+    calls::{check_failures, check_payloads, check_sizes},
+    echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
+    scale::scaled,
+};
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::call::Reply;
 use ucrpc::raw::client::RawCaller;
@@ -8,10 +13,7 @@ use ucrpc::transport::{ConnectionConfig, ListenConfig};
 use ucrpc::{ConnectionType, Server};
 
 use crate::bed::{Bed, Case, cases};
-pub(crate) use crate::calls::{bytes_of, request};
-use crate::calls::{check_failures, check_payloads, check_sizes};
-use crate::echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way};
-use crate::scale::scaled;
+pub(crate) use testkit::calls::{bytes_of, request};
 
 pub const CASES: &[Case] = cases![
     payloads_attachments_and_metadata_come_back,

@@ -4,16 +4,18 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
+use testkit::{
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
+    wait::{eventually, yield_once},
+};
 use ucrpc::raw::EndedCall;
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::client::{RawCaller, RetryOn, RetryPolicy};
 use ucrpc::{CallContext, Channel, Code, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use crate::proxy::Proxy;
 use crate::unary::{bytes_of, request};
-use crate::wait::{eventually, yield_once};
 
 pub const CASES: &[Case] = cases![a_message_above_the_limit_fails_the_call, one_setting_allows_longer_messages];
 
@@ -289,7 +291,7 @@ fn a_stream_that_breaks_anywhere_never_looks_whole(bed: &Bed) {
     let proxy = Proxy::cutting(server.address(), move || planned.lock().unwrap().cut());
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
-    for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(crate::scale::scaled(100, 300))).map(Plan) {
+    for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(testkit::scale::scaled(100, 300))).map(Plan) {
         let tell = Tell(plan);
         *current.lock().unwrap() = plan;
         let channel = bed.channel_to(proxy.address()).retry(never.clone()).connect_lazy().unwrap();

@@ -5,6 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::{
+    echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer},
+    wait::eventually,
+};
 use tokio::sync::mpsc;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::service::StreamOffer;
@@ -13,9 +17,7 @@ use ucrpc::transport::spawn_local;
 use ucrpc::{CallContext, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer};
 use crate::unary::{bytes_of, request};
-use crate::wait::eventually;
 
 pub const CASES: &[Case] =
     cases![interactive_streams_work_with_every_window, a_writer_has_its_whole_window_after_the_reader_caught_up];

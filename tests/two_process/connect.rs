@@ -343,7 +343,7 @@ fn no_descriptors() -> Outcome {
     // It waits between two attempts to accept.
     let (start, pauses) = (std::time::Instant::now(), server.stat("accept_pauses"));
     std::thread::sleep(std::time::Duration::from_millis(500));
-    crate::wait::eventually("it tries again", || server.stat("accept_pauses") > pauses);
+    testkit::wait::eventually("it tries again", || server.stat("accept_pauses") > pauses);
     let more = server.stat("accept_pauses") - pauses;
     assert!(u128::from(more) <= start.elapsed().as_millis() / 33, "{more} tries in {:?}", start.elapsed());
     // Clients that are already connected are served.

@@ -1,6 +1,7 @@
 //! Peers in namespaces of their own, as container runtimes make them: a host with a container, and two containers.
 
 use libtest_mimic::Trial;
+use testkit::scale::scaled;
 
 use crate::{
     Outcome,
@@ -9,7 +10,6 @@ use crate::{
     needs::{self, WHEELS, wheel},
     netns::{Host, Net},
     process::{Env, Peer, SHARED_MEMORY},
-    scale::scaled,
 };
 
 /// The arguments of `unshare` for the namespaces that a peer has for itself. `--kill-child` ends the peer together with `unshare`.

@@ -34,7 +34,7 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 fn clients() -> u64 {
-    std::env::var("UCRPC_CLIENTS").map_or(crate::scale::scaled(200, 400), |text| text.parse().expect("a number"))
+    std::env::var("UCRPC_CLIENTS").map_or(testkit::scale::scaled(200, 400), |text| text.parse().expect("a number"))
 }
 
 /// How many descriptors and mappings of shared memory a process has.
@@ -70,7 +70,7 @@ fn crowd(name: &str, scheme: &str, env: Env<'static>, over: &str) -> Outcome {
         let peers = [&mut server, &mut client].into_iter().zip(now).zip(before);
         for ((peer, (held_now, kb)), (held_before, kb_before)) in peers {
             let is_no_more = |(descriptors, shared)| descriptors <= held_before.0 && shared <= held_before.1;
-            crate::wait::eventually("no descriptors or shared memory stay behind", || {
+            testkit::wait::eventually("no descriptors or shared memory stay behind", || {
                 is_no_more(held_now) || is_no_more(held(peer))
             });
             assert!(kb <= kb_before + GROWTH, "memory grows from {kb_before} to {kb} KiB");

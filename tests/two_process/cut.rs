@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
+use testkit::scale::scaled;
 
 use crate::{
     Outcome,
@@ -11,7 +12,6 @@ use crate::{
     negotiation::NO_UCX,
     netns::{Host, Net},
     process::{Peer, now_us},
-    scale::scaled,
     table,
 };
 

@@ -98,7 +98,7 @@ impl Pair {
                 format!("{scheme}:///tmp/ucrpc-death-{}-{number}.sock", std::process::id())
             }
             // A server that replaces a dead one listens on the same port.
-            scheme => format!("{scheme}://127.0.0.1:{}", crate::ports::free_port()),
+            scheme => format!("{scheme}://127.0.0.1:{}", testkit::ports::free_port()),
         };
         let mut server = Peer::start("server", backend.env);
         let address = server.listen(&format!("{address} mode={mode} {PATIENT}"));
@@ -180,7 +180,7 @@ impl Pair {
 
 fn kill(backend: &'static Backend, victim: Victim, mode: &'static str) -> Outcome {
     let mut pair = Pair::new(backend, mode);
-    for _ in 0..crate::scale::scaled(2, 3) {
+    for _ in 0..testkit::scale::scaled(2, 3) {
         let since = pair.kill(victim);
         pair.check_survivor(victim, "kill -9", since);
         pair.revive(victim);

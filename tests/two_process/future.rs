@@ -8,6 +8,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
+use testkit::raw::{Raw, hello as greeting};
 use ucrpc::transport::proto::{
     hello::{self, Message, Reject, Want},
     negotiate::RejectCode,
@@ -17,7 +18,6 @@ use crate::{
     Outcome,
     negotiation::NO_UCX,
     process::{Env, PROGRAM, Peer},
-    raw::{Raw, hello as greeting},
     relay::Relay,
     released::RELEASED,
 };

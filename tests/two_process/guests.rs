@@ -9,11 +9,10 @@ use std::{
 };
 
 use libtest_mimic::Trial;
+use testkit::counters::Counters;
 
 use crate::{
-    Outcome,
-    counters::Counters,
-    far,
+    Outcome, far,
     process::{Env, Peer, now_us},
     verbs::{
         BACKENDS, PATIENT, SERVER, SOON_GIVEN_UP, Verbs, check_end, connect, finish, on_own, run_far, server,

@@ -233,7 +233,7 @@ fn looks_like_it() -> Outcome {
     // The peer does not read, so its queue fills up. It does not write either, so it cannot block ours.
     victim.stop();
     here.say(&format!("bodies {victims} count=1000 size=4000"));
-    crate::wait::eventually("a send waits", || here.stat("ucx_inflight") > 0);
+    testkit::wait::eventually("a send waits", || here.stat("ucx_inflight") > 0);
     std::thread::sleep(Duration::from_millis(300));
     victim.kill();
     here.expect_of("ended", &victims);

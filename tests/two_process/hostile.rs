@@ -72,7 +72,7 @@ impl Bed {
     fn finish(mut self) -> Outcome {
         self.check_witness();
         let mut left = || (self.server.stat("connections"), self.server.stat("handshakes"));
-        crate::wait::eventually("only the witness is left", || left() == (1, 0));
+        testkit::wait::eventually("only the witness is left", || left() == (1, 0));
         self.witness.say(&format!("close {}", self.witness_id));
         assert_eq!(self.witness.expect("closed").get("ok"), "true");
         self.server.check_balance();

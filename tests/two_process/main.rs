@@ -10,24 +10,13 @@
 //!
 //! `cargo test --test two_process -- kill` runs the tests with `kill` in their names; the detection times are printed at the end.
 
-#[path = "../util/block_on.rs"]
-mod block_on;
-#[path = "../util/calls.rs"]
-mod calls;
 mod cards;
 mod connect;
 mod containers;
-#[path = "../util/counters.rs"]
-mod counters;
 mod crowds;
 mod cut;
 mod death;
-#[path = "../rpc/echo.rs"]
-#[allow(unreachable_pub, dead_code, reason = "the RPC suite's, which uses more of it")]
-mod echo;
 mod far;
-#[path = "../util/frames.rs"]
-mod frames;
 mod future;
 mod guests;
 mod halfway;
@@ -38,23 +27,14 @@ mod needs;
 mod negotiation;
 mod netns;
 mod peer;
-#[path = "../util/ports.rs"]
-mod ports;
 mod process;
 mod rails;
-#[path = "../util/raw.rs"]
-mod raw;
 mod relay;
 mod released;
-#[path = "../util/scale.rs"]
-mod scale;
 mod settings;
 mod suite;
 mod table;
 mod verbs;
-#[path = "../util/wait.rs"]
-#[allow(dead_code, reason = "other suites use more of it")]
-mod wait;
 
 use std::process::ExitCode;
 

@@ -76,5 +76,5 @@ pub(crate) fn without_assertions(name: &str, run: impl Fn(&str) -> Outcome + Clo
         let run = run.clone();
         versions(&format!("{name}-{version}"), move || run(version))
     };
-    crate::scale::scaled(&WHEELS[WHEELS.len() - 1..], &WHEELS).iter().map(trial).collect()
+    testkit::scale::scaled(&WHEELS[WHEELS.len() - 1..], &WHEELS).iter().map(trial).collect()
 }

@@ -323,7 +323,7 @@ fn proof_goes_astray() -> Outcome {
     assert_eq!((accepted.get("transport"), accepted.get("reason")), ("tcp", "ProofTimedOut"), "{accepted:?}");
     println!("client: {}; server: {}", opened.get("text"), accepted.get("text"));
     assert!((500..4000).contains(&opened.number("ms")), "{opened:?}");
-    crate::wait::eventually("the proof was seen and dropped", || server.stat("stale_messages") > 0);
+    testkit::wait::eventually("the proof was seen and dropped", || server.stat("stale_messages") > 0);
     client.say(&format!("abort {}", opened.get("id")));
     client.expect("ended");
     server.expect("ended");

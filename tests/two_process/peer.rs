@@ -19,15 +19,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use testkit::block_on::block_on;
 use ucrpc::transport::{
     Address, Announcement, ClusterKey, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Error,
     FallbackReason, Frame, Lanes, ListenConfig, RecvPlan, Sender,
 };
 
-use crate::{
-    block_on::block_on,
-    process::{KEY, now_us},
-};
+use crate::process::{KEY, now_us};
 
 /// Prints one report in one piece.
 fn report(name: &str, fields: &[(&str, &dyn Display)]) {

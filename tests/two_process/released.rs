@@ -4,10 +4,9 @@
 //! builds [`program`] against each release.
 
 pub(crate) mod program;
-#[path = "../util/releases.rs"]
-mod releases;
 
 use libtest_mimic::Trial;
+use testkit::releases;
 
 use crate::{
     Outcome,

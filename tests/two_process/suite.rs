@@ -101,7 +101,7 @@ impl Path {
     fn address(&self) -> String {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if self.listen.ends_with("://127.0.0.1") {
-            return format!("{}:{}", self.listen, crate::ports::free_port());
+            return format!("{}:{}", self.listen, testkit::ports::free_port());
         }
         if !self.listen.ends_with("://") {
             return format!("{}:0", self.listen);

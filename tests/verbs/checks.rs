@@ -3,8 +3,7 @@
 use std::{path::PathBuf, process::Command};
 
 use libtest_mimic::{Failed, Trial};
-
-use crate::child::card::Fabric;
+use testkit::child::card::Fabric;
 
 pub fn trials() -> Vec<Trial> {
     let mut trials = vec![Trial::test("card/a_case_that_sends_nothing_fails", a_case_that_sends_nothing_fails)];

@@ -3,12 +3,10 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use libtest_mimic::Trial;
+use testkit::child;
 use ucrpc::Bytes;
 
-use crate::{
-    child,
-    store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request},
-};
+use crate::store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request};
 
 const CASES: [&str; 2] = ["a_port_that_is_down_is_passed_over", "hosts_on_separate_fabrics_use_tcp"];
 

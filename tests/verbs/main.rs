@@ -6,8 +6,6 @@
 
 mod bulk;
 mod checks;
-#[path = "../util/child.rs"]
-mod child;
 mod costs;
 mod counts;
 mod hosts;
@@ -17,6 +15,7 @@ mod waiting;
 use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::Trial;
+use testkit::child;
 
 fn main() -> ExitCode {
     child::main(trials, run, Duration::from_secs(150))

@@ -10,8 +10,6 @@ mod clock;
 mod faults;
 mod overload;
 mod relay;
-#[path = "../util/scale.rs"]
-mod scale;
 mod service;
 mod timing;
 mod world;
@@ -21,6 +19,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use libtest_mimic::{Arguments, Failed, Trial};
+use testkit::scale;
 
 use self::world::{Network, World};
 

@@ -4,15 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
+pub(crate) use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer};
 use ucrpc::{CallContext, Dispatcher, Status, Streaming};
 
 use crate::clock;
-
-#[allow(unreachable_pub, reason = "generated code is public")]
-mod api {
-    ucrpc::include_proto!("ucrpc.example");
-}
-pub(crate) use api::{EchoRequest, EchoResponse, echo_client::EchoClient, echo_server::EchoServer};
 
 /// The number of responses of `List`.
 pub(crate) const MESSAGES: u32 = 10;
@@ -103,7 +98,7 @@ impl Handler {
     }
 }
 
-impl api::echo_server::Echo for Handler {
+impl testkit::echo::echo_server::Echo for Handler {
     async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
         let _running = self.begin(cx, &request);
         let time = ms(request.sleep_ms.into());

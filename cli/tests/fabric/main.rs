@@ -1,8 +1,6 @@
 //! `ucrpc fabric` with real processes over loopback. `xtask/scripts/fabric*.sh` add launchers, namespaces and RDMA.
 
 mod guards;
-#[path = "../../../tests/util/ports.rs"]
-mod ports;
 #[path = "../util/mod.rs"]
 mod util;
 
@@ -14,6 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::NamedTempFile;
+use testkit::ports;
 use util::{Server, finish, stderr, stdout};
 
 const BRIEF: [&str; 4] = ["--time=1ms", "--size=16k", "--threads=2", "--slow-factor=inf"];

@@ -175,7 +175,7 @@ fn a_method_that_always_fails_stands_out() {
 
 #[test]
 fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
-    let (backend, port) = (start(), crate::ports::free_port());
+    let (backend, port) = (start(), testkit::ports::free_port());
     let name = format!("list://{},tcp://127.0.0.1:{port}", backend.address());
     let channel = Channel::cluster(name).connect_lazy().unwrap();
     let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();

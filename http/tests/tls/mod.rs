@@ -1,7 +1,5 @@
 //! OpenSSL and curl as clients of a port with TLS, and what the pages say about them.
 
-#[path = "../../../tests/util/certs.rs"]
-mod certs;
 mod files;
 
 use std::{
@@ -10,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use testkit::certs::{self, Authority};
 use ucrpc_http::Http;
 use ucrpc_rpc::Server;
 use ucrpc_transport::Tls;
 
-use self::certs::Authority;
 use crate::util::{builder, socket_address};
 
 /// A server that demands certificates, and a folder with some.

@@ -13,7 +13,7 @@ use ucrpc_transport::{ByteReader, ByteWriter, ConnectionConfig, ErrorKind, Resul
 
 use super::Case;
 use crate::{
-    bed::{Bed, Carrier},
+    bed::{Bed, Carrier, new_bed},
     tools::{Rng, block_for, block_on, full_after, random_bytes},
 };
 
@@ -180,7 +180,7 @@ fn small_writes(bed: &Bed) {
 
 /// Whoever has written may stop, as with a socket.
 fn stopped_dispatcher(bed: &Bed) {
-    let own = Bed::new(bed.backend);
+    let own = new_bed(bed.backend);
     let (client, server) = own.pair(&ConnectionConfig::default().recv_window_bytes(1 << 20));
     let ((mut reader, _back), (_, mut writer)) = (client.into_bytes(), server.into_bytes());
     let all = random_bytes(6, 5 << 20);

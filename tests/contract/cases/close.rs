@@ -10,7 +10,7 @@ use ucrpc_transport::{ConnectionConfig, ErrorKind, Frame, SendError, Sent};
 
 use super::Case;
 use crate::{
-    bed::Bed,
+    bed::{Bed, new_bed},
     tools::{block_for, block_on, check_numbered, numbered, random_bytes},
 };
 
@@ -242,7 +242,7 @@ fn after_the_end(bed: &Bed) {
 /// A dispatcher stops with data in flight. Its connections end with `Stopped` and the other side's with `Reset`, and
 /// handles that still exist are harmless.
 fn shutdown_with_data_in_flight(bed: &Bed) {
-    let own = Bed::new(bed.backend);
+    let own = new_bed(bed.backend);
     let (mut client, server) = own.pair(&ConnectionConfig::default());
     let mut sents = Vec::new();
     for i in 0..100 {
@@ -263,7 +263,7 @@ fn shutdown_with_data_in_flight(bed: &Bed) {
     let late = own.client.connect(own.backend.address(), ConnectionConfig::default());
     assert_eq!(block_for(Duration::from_secs(10), late).expect("refused").unwrap_err().kind(), ErrorKind::Stopped);
     drop((client, server));
-    crate::wait::finish(&own.server);
+    testkit::bed::finish(&own.server);
 }
 
 /// The server sends something and closes before the client looks at its connection. That opened, all the same.

@@ -9,7 +9,7 @@ use ucrpc_transport::{
 
 use super::{Case, On};
 use crate::{
-    bed::{Bed, POOL_BUFFER},
+    bed::{Bed, POOL_BUFFER, bed_with},
     tools::{
         Holdings, block_for, block_on, check_numbered, eventually, full_after, numbered, random_bytes, while_paused,
     },
@@ -148,7 +148,7 @@ fn large_in_turn(bed: &Bed) {
 
 /// With such short turns, somebody else has always read enough.
 fn turns_used_up(bed: &Bed) {
-    let bed = Bed::with(bed.backend, &DispatcherConfig::default().turn_bytes(0), &DispatcherConfig::default());
+    let bed = bed_with(bed.backend, &DispatcherConfig::default().turn_bytes(0), &DispatcherConfig::default());
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
     for i in 0..3 {
         client.try_send(numbered(0, i, 8, 40_000)).unwrap();
@@ -163,7 +163,7 @@ fn turns_used_up(bed: &Bed) {
 fn bed_with_quota(bed: &Bed, quota: u64) -> Bed {
     let pool = PoolConfig::default().receive_quota(quota);
     let server = DispatcherConfig::default().pool(pool);
-    Bed::with(bed.backend, &server, &DispatcherConfig::default())
+    bed_with(bed.backend, &server, &DispatcherConfig::default())
 }
 
 /// The plan sends all bodies to the pool. Otherwise `mem://` would not use it.

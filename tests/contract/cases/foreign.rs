@@ -11,7 +11,7 @@ use ucrpc_transport::{
 
 use super::{Case, On};
 use crate::{
-    bed::Bed,
+    bed::{Bed, bed_with},
     tools::{block_for, block_on, eventually, exchange, full_after, random_bytes},
 };
 
@@ -251,7 +251,7 @@ fn foreign_close(bed: &Bed) {
 
 /// The closing side reads and drops what still comes, in as many turns as that takes.
 fn foreign_leaving(bed: &Bed) {
-    let bed = Bed::with(bed.backend, &DispatcherConfig::default().turn_bytes(40_000), &DispatcherConfig::default());
+    let bed = bed_with(bed.backend, &DispatcherConfig::default().turn_bytes(40_000), &DispatcherConfig::default());
     let (client, mut server) = pair(&bed, &with_toy(), &with_toy());
     let sent = thread::spawn(move || {
         (0..30).for_each(|_| drop(block_on(client.send(toy(b"more", vec![1; 100_000])))));

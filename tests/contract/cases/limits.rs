@@ -7,7 +7,7 @@ use ucrpc_transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame
 
 use super::Case;
 use crate::{
-    bed::Bed,
+    bed::{Bed, bed_with},
     tools::{Sum, block_for, block_on, exchange, random_bytes, while_paused},
 };
 
@@ -73,7 +73,7 @@ fn too_large_before_open(bed: &Bed) {
 
 fn too_many_connections(bed: &Bed) {
     let limited = DispatcherConfig::default().max_connections(5);
-    let own = Bed::with(bed.backend, &limited, &DispatcherConfig::default());
+    let own = bed_with(bed.backend, &limited, &DispatcherConfig::default());
     let mut listener = own.listen_as(&ConnectionConfig::default());
     let pairs: Vec<_> = (0..5).map(|_| own.pair_on(&mut listener, &ConnectionConfig::default())).collect();
     let refused = own.client.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap_err();

@@ -6,15 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::{backends::on_card, bed::comes_to_rest, counters::device_counter};
 use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
 
 use super::Case;
 use crate::{
-    backends::on_card,
     bed::{Bed, patient_over_verbs},
-    counters::device_counter,
     tools::{Holdings, Rng, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
-    wait::comes_to_rest,
 };
 
 pub const CASES: &[Case] = &[

@@ -10,7 +10,7 @@ use ucrpc_transport::{ConnectionConfig, ErrorKind};
 
 use super::Case;
 use crate::{
-    bed::Bed,
+    bed::{Bed, suits},
     tools::{block_for, block_on, eventually},
 };
 
@@ -40,8 +40,9 @@ const LONG: Duration = Duration::from_secs(10);
 /// The descriptor becomes writable when the connection is open. It is never readable.
 fn pipe_opens(bed: &Bed) {
     // No connection can open before this dispatcher runs.
-    let local = ucrpc_transport::LocalDispatcher::new(bed.backend.suits(&ucrpc_transport::DispatcherConfig::default()))
-        .unwrap();
+    let local =
+        ucrpc_transport::LocalDispatcher::new(suits(bed.backend, &ucrpc_transport::DispatcherConfig::default()))
+            .unwrap();
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let client = local.handle().connect(listener.local_address(), ConnectionConfig::default()).into_connection();
     let early = client.readiness_fd().unwrap();

@@ -17,7 +17,7 @@ use ucrpc_transport::{
 
 use super::{Case, On};
 use crate::{
-    bed::Bed,
+    bed::{Bed, suits},
     tools::{block_for, block_on, check_numbered, exchange, numbered, random_bytes, scaled},
 };
 
@@ -88,7 +88,7 @@ fn policy_switched(bed: &Bed) {
 /// The client's dispatcher runs on the caller's thread, which gives the lowest latency.
 fn local_client(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
-    let local = LocalDispatcher::new(bed.backend.suits(&DispatcherConfig::default())).unwrap();
+    let local = LocalDispatcher::new(suits(bed.backend, &DispatcherConfig::default())).unwrap();
     let dispatcher = local.handle();
     let mut client = local.block_on(dispatcher.connect(listener.local_address(), ConnectionConfig::default())).unwrap();
     bed.backend.check(&client);
@@ -181,7 +181,7 @@ fn one_dispatcher(bed: &Bed) {
 
 /// The same in `block_on`, with everything on this thread.
 fn one_local_dispatcher(bed: &Bed) {
-    let local = LocalDispatcher::new(bed.backend.suits(&DispatcherConfig::default())).unwrap();
+    let local = LocalDispatcher::new(suits(bed.backend, &DispatcherConfig::default())).unwrap();
     let dispatcher = local.handle();
     let address = bed.backend.address();
     let result = local.block_on(async {
@@ -223,7 +223,7 @@ fn blocking_on_own_thread(bed: &Bed) {
 }
 
 fn several(bed: &Bed, placement: Placement) -> (Dispatchers, DispatcherConfig) {
-    let config = bed.backend.suits(&DispatcherConfig::default()).name("several");
+    let config = suits(bed.backend, &DispatcherConfig::default()).name("several");
     (Dispatchers::spawn(3, &config, placement).unwrap(), config)
 }
 
@@ -251,7 +251,7 @@ fn round_robin(bed: &Bed) {
         block_on(client.close()).unwrap();
     }
     drop((pairs, listener));
-    servers.all().iter().chain(clients.all()).for_each(crate::wait::finish);
+    servers.all().iter().chain(clients.all()).for_each(testkit::bed::finish);
     servers.shutdown();
 }
 
@@ -276,13 +276,13 @@ fn least_loaded(bed: &Bed) {
     let pair = open(6);
     assert_eq!(counts(&servers)[emptier], 2);
     drop((pair, pairs, client, listener));
-    servers.all().iter().for_each(crate::wait::finish);
+    servers.all().iter().for_each(testkit::bed::finish);
 }
 
 /// A task that blocks one dispatcher does not delay the others.
 fn others_go_on(bed: &Bed) {
     let (mut client, mut server) = bed.pair(&ConnectionConfig::default());
-    let other = Dispatcher::spawn(bed.backend.suits(&DispatcherConfig::default())).unwrap();
+    let other = Dispatcher::spawn(suits(bed.backend, &DispatcherConfig::default())).unwrap();
     let (hold, release) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(false)));
     let (held, started) = (hold.clone(), release.clone());
     other.spawn_task(move || async move {
@@ -296,5 +296,5 @@ fn others_go_on(bed: &Bed) {
     }
     ping_pong(&mut client, &mut server, 50);
     hold.store(false, Ordering::SeqCst);
-    crate::wait::finish(&other);
+    testkit::bed::finish(&other);
 }

@@ -11,7 +11,7 @@ use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy
 
 use super::{Case, On};
 use crate::{
-    bed::Bed,
+    bed::{Bed, bed_with},
     tools::{Rng, block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
 };
 
@@ -121,7 +121,7 @@ fn soak_mixed(bed: &Bed) {
 fn at_the_end_of_sleeps(bed: &Bed) {
     const DETECTOR: Duration = Duration::from_millis(4);
     let config = DispatcherConfig::default().wait(WaitPolicy::Event).detector(DETECTOR);
-    let bed = Bed::with(bed.backend, &config, &DispatcherConfig::default());
+    let bed = bed_with(bed.backend, &config, &DispatcherConfig::default());
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
     let mut excused = 0;
 

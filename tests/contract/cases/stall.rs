@@ -13,7 +13,7 @@ use ucrpc_transport::{
 
 use super::Case;
 use crate::{
-    bed::{Bed, POOL_BUFFER},
+    bed::{Bed, POOL_BUFFER, bed_with, suits},
     tools::{block_on, check_numbered, numbered},
 };
 
@@ -84,7 +84,7 @@ fn stalled_application(bed: &Bed) {
 fn stalled_pool(bed: &Bed) {
     let pool = PoolConfig::default().receive_quota(3 * POOL_BUFFER);
     let server = DispatcherConfig::default().pool(pool);
-    let bed = Bed::with(bed.backend, &server, &DispatcherConfig::default());
+    let bed = bed_with(bed.backend, &server, &DispatcherConfig::default());
     let planner = |_: &Announcement<'_>| RecvPlan::Pool;
     let config = watched().planner(planner).rendezvous_from(16 << 10);
     let (client, mut server) = bed.pair(&config);
@@ -104,7 +104,7 @@ fn stalled_pool(bed: &Bed) {
 fn stalled_path(bed: &Bed) {
     let config = watched().recv_window_bytes(1 << 30).recv_window_frames(60_000).send_queue_bytes(16 << 20);
     let server = DispatcherConfig::default().name("stands still");
-    let local = LocalDispatcher::new(bed.backend.suits(&server)).expect("a dispatcher");
+    let local = LocalDispatcher::new(suits(bed.backend, &server)).expect("a dispatcher");
     let handle = local.handle();
     let (client, mut server) = local.block_on(async {
         let listen = ListenConfig::default().connection(config.clone());

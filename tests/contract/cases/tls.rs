@@ -17,6 +17,7 @@ use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
+use testkit::{certs::Authority, frames::random_bytes};
 use ucrpc_transport::{
     Address, Connection, ConnectionConfig, ErrorKind, Frame, ListenConfig, Listener, Tls, Transport,
     proto::hello::{self, Decoded, Message},
@@ -25,8 +26,6 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::{Bed, Carrier, mutual, patient},
-    certs::Authority,
-    frames::random_bytes,
     tools::{block_for, exchange, while_paused},
 };
 

@@ -1,11 +1,11 @@
 //! The device's counters show that bodies really travel over verbs.
 
+use testkit::counters::Counters;
 use ucrpc_transport::ConnectionConfig;
 
 use crate::{
     bed::Bed,
     cases::{Case, On},
-    counters::Counters,
     tools::{exchange, random_bytes},
 };
 

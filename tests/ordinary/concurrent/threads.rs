@@ -3,12 +3,12 @@
 use std::process::Command;
 
 use futures_util::future::join_all;
+use testkit::child::CHILD;
 use ucrpc::{Channel, Server, WaitPolicy, raw::Place};
 
 use super::service::{Scene, Step::*, cores, is_from_pool, request};
 use crate::{
     case::Over,
-    child::CHILD,
     serving::{connect, until},
 };
 

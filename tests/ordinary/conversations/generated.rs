@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use proptest::test_runner::{Config, RngSeed, TestRunner};
+use testkit::{certs::Authority, scale::scaled};
 use tokio::runtime::Handle;
 use ucrpc::Tls;
 
@@ -11,8 +12,6 @@ use super::plan::Session;
 use super::round::Harm;
 use super::scene::{Scene, has_sides};
 use crate::case::{Over, TCP};
-use crate::certs::Authority;
-use crate::scale::scaled;
 
 impl Session {
     /// Returns the number of its conversations.

@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use testkit::scale::scaled;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -14,10 +15,7 @@ use tokio::{
 use ucrpc::{Channel, RetryOn, RetryPolicy, Server, transport::Dispatcher};
 
 use super::service::{LONG, open_stream, request, server, until};
-use crate::{
-    case::{Over, TCP, echo_client::EchoClient},
-    scale::scaled,
-};
+use crate::case::{Over, TCP, echo_client::EchoClient};
 
 /// Longer than any gap between frequent heartbeats.
 const SILENCE: Duration = Duration::from_secs(3);

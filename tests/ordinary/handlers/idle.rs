@@ -136,7 +136,7 @@ pub async fn connections_that_need_a_heartbeat_keep_it(over: &'static Over) {
 }
 
 pub async fn a_call_after_a_rest_notices_a_stopped_server(over: &'static Over) {
-    let (mut server, on) = (Peer::spawn(over, "stoppable_server"), dispatcher());
+    let (mut server, on) = (Peer::start(over.name, "stoppable_server"), dispatcher());
     let client = connect(over, Channel::builder(server.read_line()).on(&on)).await;
     until_it_rests(&on).await;
     stop(&server);
@@ -157,7 +157,7 @@ pub async fn client_of_one_call(over: &'static Over) {
 }
 
 fn spawn_client(over: &Over, address: &str, len: usize) -> Peer {
-    let client = Peer::spawn(over, "client_of_one_call");
+    let client = Peer::start(over.name, "client_of_one_call");
     client.write_line(address);
     client.write_line(&len.to_string());
     client
@@ -213,7 +213,7 @@ pub async fn a_shutdown_loses_no_response_of_a_stopped_client(over: &'static Ove
 
 /// UCX cannot be armed while its peer's queue is full, so the dispatcher has to look again and again.
 pub async fn frames_for_a_stopped_server_cause_few_wake_ups(over: &'static Over) {
-    let (mut server, on) = (Peer::spawn(over, "stoppable_server"), dispatcher());
+    let (mut server, on) = (Peer::start(over.name, "stoppable_server"), dispatcher());
     let client = connect(over, Channel::builder(server.read_line()).on(&on)).await;
     stop(&server);
     let calls: Vec<_> = (0..1000).map(|_| client.echo(request("")).attachment(vec![7; 6000]).into_future()).collect();

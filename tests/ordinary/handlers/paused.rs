@@ -65,7 +65,7 @@ pub async fn stoppable_client(over: &'static Over) {
 
 /// One connection is idle, and one is full.
 pub async fn calls_survive_a_stopped_server(over: &'static Over) {
-    let mut server = Peer::spawn(over, "stoppable_server");
+    let mut server = Peer::start(over.name, "stoppable_server");
     let address = server.read_line();
     let (idle, full) =
         (connect(over, Channel::builder(&address)).await, connect(over, Channel::builder(&address)).await);
@@ -90,7 +90,7 @@ pub async fn calls_survive_a_stopped_client(over: &'static Over) {
         Ok(Vec::new())
     });
     let server = server.start().unwrap();
-    let mut client = Peer::spawn(over, "stoppable_client");
+    let mut client = Peer::start(over.name, "stoppable_client");
     client.write_line(&server.address().to_string());
     has_worked.recv().await;
     stop(&client);
@@ -127,7 +127,7 @@ pub async fn a_frame_may_pause_for_longer_than_ten_seconds(_: &'static Over) {
 }
 
 pub async fn a_stopped_server_is_dropped_if_the_program_says_so(over: &'static Over) {
-    let mut server = Peer::spawn(over, "stoppable_server");
+    let mut server = Peer::start(over.name, "stoppable_server");
     let address = server.read_line();
     let client = |config| connect(over, Channel::builder(&address).transport(config));
     let impatient = || ConnectionConfig::default().pause_timeout(Duration::from_secs(2));
@@ -147,7 +147,7 @@ pub async fn a_stopped_server_is_dropped_if_the_program_says_so(over: &'static O
 
 /// Calls that may run twice move to the other server, and the others wait.
 pub async fn a_cluster_avoids_a_stopped_server(over: &'static Over) {
-    let (mut stopped, other) = (Peer::spawn(over, "stoppable_server"), server(over.listen, |_| Ok(Vec::new())));
+    let (mut stopped, other) = (Peer::start(over.name, "stoppable_server"), server(over.listen, |_| Ok(Vec::new())));
     let other = other.start().unwrap();
     let name = format!("list://{},{}", stopped.read_line(), other.address());
     let mut clients = Vec::new();

@@ -150,7 +150,7 @@ pub struct Far {
 impl Far {
     /// Without a limit, MiB, the server has that of this process.
     pub fn start(over: &Over, limit: Option<u64>, dispatchers: usize) -> Self {
-        let mut process = Peer::spawn(over, "server");
+        let mut process = Peer::start(over.name, "server");
         process.write_line(&limit.map_or_else(String::new, |mib| mib.to_string()));
         process.write_line(&dispatchers.to_string());
         Self { address: process.read_line(), process }

@@ -208,7 +208,7 @@ pub struct Depot {
 impl Depot {
     /// Over verbs, this waits until the server's region of `size` bytes is registered.
     pub async fn start(over: &Over, size: usize, receives: Receives) -> Self {
-        let mut process = Peer::spawn(over, "depot");
+        let mut process = Peer::start(over.name, "depot");
         process.write_line(&size.to_string());
         process.write_line(&format!("{receives:?}"));
         let (on, address) = (dispatcher(over), process.read_line());

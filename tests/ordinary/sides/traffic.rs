@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
+use testkit::certs::Authority;
 use ucrpc::{Channel, Dispatcher, Tls};
 
 use super::life::occupy_descriptors;
@@ -11,7 +12,6 @@ use super::proxy::Delay;
 use super::scene::*;
 use crate::case::echo_client::EchoClient;
 use crate::case::{EchoRequest, Over};
-use crate::certs::Authority;
 use crate::serving::{LONG, until};
 
 fn side_dispatchers(server: &ucrpc::Server) -> Vec<Dispatcher> {

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader};
 
 use prost::Message;
+use testkit::echo::{Seen, Service, UNTIL_OPEN, Way};
 use ucrpc::{ServerBuilder, Streaming};
 use ucrpc_http::Http;
 
@@ -10,7 +11,6 @@ use super::listeners::{channel_to, grpc_to, named};
 use super::outside::{Daemon, is_isolated};
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Seen, Service, UNTIL_OPEN, Way};
 use crate::unary::{bytes_of, request};
 
 pub const CASES: &[Case] = cases![calls_and_streams_outlast_the_age_of_their_connection];
@@ -40,7 +40,7 @@ fn connect(server: &Server) -> TcpStream {
 fn call_through(connections: usize, server: &Server, mut call: impl FnMut()) {
     // The observers keep their ids from being used again.
     let mut seen = BTreeMap::new();
-    crate::wait::within(60 * SECOND, "the client connects again and again", || {
+    testkit::wait::within(60 * SECOND, "the client connects again and again", || {
         std::thread::sleep(20 * MS);
         call();
         seen.extend(server.monitor().connections().into_iter().map(|connection| (connection.id(), connection)));

@@ -1,12 +1,12 @@
 //! Which server gets a call, and how often it runs.
 
+use testkit::echo::{Service, Way};
 use ucrpc::cluster::{Balance, Hash, ServerState};
 use ucrpc::transport::ConnectionConfig;
 use ucrpc::{ConnectionType, RetryOn, RetryPolicy};
 
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Service, Way};
 use crate::ending::all;
 
 pub const CASES: &[Case] = cases![

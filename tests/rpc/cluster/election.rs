@@ -11,6 +11,7 @@ pub(super) mod operation;
 use std::pin::pin;
 
 use serde_json::json;
+use testkit::echo::{Seen, Service, UNTIL_OPEN, Way};
 use tokio::time::{sleep, timeout};
 use ucrpc::{Origin, Streaming};
 use ucrpc_names::{Election, Leadership, cluster};
@@ -19,7 +20,6 @@ use self::members::{HOSTS, Members, ask, encode, keys, name};
 use super::outside::{insist, is_isolated};
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Seen, Service, UNTIL_OPEN, Way};
 
 pub const CASES: &[Case] = cases![real_election_is_followed_by_calls, real_election_outlasts_troubles_of_etcd];
 

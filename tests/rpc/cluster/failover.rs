@@ -1,12 +1,12 @@
 //! No call is lost while a healthy server is listed.
 
+use testkit::echo::{Service, Way};
 use ucrpc::Streaming;
 use ucrpc::cluster::{Balance, Group, Hash, ServerState, feed};
 use ucrpc::raw::client::Backoff;
 
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Service, Way};
 
 pub const CASES: &[Case] = cases![
     a_majority_that_fails_is_passed_over,

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::task::{Context, Wake, Waker};
 
 use rustix::process::{Pid, Signal, kill_process};
+use testkit::scale::scaled;
 use tokio::signal::unix::{SignalKind, signal};
 use ucrpc::ServerBuilder;
 use ucrpc::transport::ConnectionConfig;
@@ -15,7 +16,6 @@ use ucrpc_http::{GrpcChannel, Http};
 
 use super::*;
 use crate::bed::cases;
-use crate::scale::scaled;
 use crate::unary::bytes_of;
 
 /// For all transports that `auto://` can reach.
@@ -320,7 +320,7 @@ fn side_connections_may_reach_another_process(bed: &Bed) {
     let attachment = bytes_of(1, 2 << 20);
 
     // The kernel chooses, so about every second channel has a side connection refused before one is accepted.
-    crate::wait::within(100 * SECOND, "a side connection has joined after one was refused", || {
+    testkit::wait::within(100 * SECOND, "a side connection has joined after one was refused", || {
         eventually("the last channel has gone", || sides().open == 0);
         let before = sides().refused;
         let channel = Channel::builder(&address).timeout(30 * SECOND).connect_lazy().unwrap();

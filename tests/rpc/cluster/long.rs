@@ -3,15 +3,17 @@
 use std::collections::HashSet;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use testkit::{
+    echo::{Service, Way},
+    scale::scaled,
+};
 use ucrpc::Streaming;
 use ucrpc::cluster::{Balance, Hash, ServerState};
 
 use super::processes::Process;
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Service, Way};
 use crate::ending::all;
-use crate::scale::scaled;
 
 /// For `tcp://` and `auto://`.
 pub const EVERY_HANDSHAKE: &[Case] = cases![a_long_list_reaches_every_server_and_leaves_descriptors];

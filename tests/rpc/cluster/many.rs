@@ -1,10 +1,10 @@
 //! Calls to many servers at once, and groups of channels.
 
+use testkit::echo::{Service, Way};
 use ucrpc::cluster::{Balance, Group, feed};
 
 use super::*;
 use crate::bed::cases;
-use crate::echo::{Service, Way};
 
 pub const CASES: &[Case] = cases![
     all_servers_answer_in_order_and_failures_have_a_limit,
@@ -73,7 +73,7 @@ fn a_group_avoids_bad_channels_and_runs_no_call_twice(bed: &Bed) {
     b.mood.millis.store(200, SeqCst);
     eventually("both have answered", || !who(call(&group)).is_empty() && a.runs() > 0 && b.runs() > 0);
     // One answer that a busy machine delays makes "a" the slower one for a while.
-    crate::wait::within(60 * SECOND, "the faster channel gets the calls", || {
+    testkit::wait::within(60 * SECOND, "the faster channel gets the calls", || {
         (0..50).filter(|_| who(call(&group)) == "a").count() >= 45
     });
     for _ in 0..20 {

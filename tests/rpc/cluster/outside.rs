@@ -192,7 +192,7 @@ pub(super) struct Keys {
 
 impl Keys {
     pub(super) fn new(folder: &std::path::Path) -> Self {
-        let authority = crate::certs::Authority::new("name service");
+        let authority = testkit::certs::Authority::new("name service");
         let [certificate, key] = authority.issue(&["names.test"]).write(folder, "own");
         Self { authority: authority.write(folder), certificate, key }
     }

@@ -1,11 +1,11 @@
 //! Servers in processes of their own, which are killed, stopped and restarted under load.
 
 use rustix::process::Signal;
+use testkit::child::Peer;
 use ucrpc::Origin;
 
 use super::*;
 use crate::bed::cases;
-use crate::child::Peer;
 use crate::ending::all;
 
 pub const EVERYWHERE: &[Case] = cases![servers_that_stop_in_turn_lose_no_call];

@@ -2,13 +2,12 @@
 
 use std::sync::mpsc;
 
+use testkit::{certs::Authority, scale::scaled};
 use ucrpc::Tls;
 
 use super::processes::Process;
 use super::*;
 use crate::bed::cases;
-use crate::certs::Authority;
-use crate::scale::scaled;
 
 /// For `tcp://` and `auto://`.
 pub const ROLLING: &[Case] = cases![rolling_restarts_lose_no_call_of_busy_slow_and_new_channels];

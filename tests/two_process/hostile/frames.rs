@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
+use testkit::raw::{Raw, frame, hello as greeting};
 use ucrpc::transport::proto::{
     control,
     header::{Credit, FrameHeader, HeadPlace, Kind},
@@ -10,11 +11,7 @@ use ucrpc::transport::proto::{
 };
 
 use super::Bed;
-use crate::{
-    Outcome,
-    negotiation::NO_UCX,
-    raw::{Raw, frame, hello as greeting},
-};
+use crate::{Outcome, negotiation::NO_UCX};
 
 pub(super) fn trials() -> Vec<Trial> {
     vec![

@@ -3,17 +3,14 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
+use testkit::raw::{Raw, hello as greeting};
 use ucrpc::transport::proto::{
     header::Credit,
     hello::{self, Fallback, Message, Ready, Want},
 };
 
 use super::Bed;
-use crate::{
-    Outcome,
-    negotiation::NO_UCX,
-    raw::{Raw, hello as greeting},
-};
+use crate::{Outcome, negotiation::NO_UCX};
 
 pub(super) fn trials() -> Vec<Trial> {
     vec![
@@ -110,7 +107,7 @@ fn prefixes() -> Outcome {
     for mut raw in held {
         raw.expect_closed("half a hello and silence");
     }
-    crate::wait::eventually("each is counted once", || {
+    testkit::wait::eventually("each is counted once", || {
         bed.server.stat("handshakes_failed") - before == good.len() as u64
     });
     bed.finish()

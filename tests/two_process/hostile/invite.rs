@@ -18,6 +18,7 @@ use rustix::{
     net::{RecvAncillaryBuffer, RecvFlags, recvmsg},
     process::Uid,
 };
+use testkit::raw::{CLOSES, Raw, hello};
 use ucrpc::transport::proto::{
     hello::{ClientHello, Message, Want},
     negotiate::{RejectCode, SHARED_MEMORY},
@@ -28,7 +29,6 @@ use crate::{
     Outcome, needs,
     negotiation::NO_UCX,
     process::{Env, LATER_USER, Peer, SHARED_MEMORY as SHARES, USER},
-    raw::{CLOSES, Raw, hello},
     relay::Side,
 };
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
+use testkit::raw::{CLOSES, expect_closed, hello};
 use ucrpc::transport::proto::hello::{
     ClientHello, Fallback, LaneSets, Message, Offer, Ready, Response, Transport, Want,
 };
@@ -14,7 +15,6 @@ use super::Bed;
 use crate::{
     Outcome,
     process::{Env, KEY, Peer},
-    raw::{CLOSES, expect_closed, hello},
     relay::{self, Relay, Side},
 };
 
@@ -146,7 +146,7 @@ fn proofs(env: Env<'static>) -> Outcome {
         }
         expect_closed(&mut side.stream, what);
         if !opens {
-            crate::wait::eventually(what, || bed.server.stat("handshakes_failed") == failed + 1);
+            testkit::wait::eventually(what, || bed.server.stat("handshakes_failed") == failed + 1);
             assert!(!bed.server.has_said("accepted"), "{what} opened a connection");
         }
         bed.check_witness();

@@ -16,6 +16,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
+use testkit::raw::CLOSES;
 use ucrpc::transport::proto::{
     auth::{Transcript, Trust},
     hello::{self, Decoded, Message},
@@ -25,7 +26,6 @@ use super::Bed;
 use crate::{
     Outcome,
     process::{Env, KEY, Peer, SHARED_MEMORY, TRUST},
-    raw::CLOSES,
 };
 
 /// As users run it; and with the right key and a UCX to talk to.
@@ -45,7 +45,7 @@ pub(super) fn trials() -> Vec<Trial> {
 
 fn conversations() -> usize {
     std::env::var("UCRPC_CONVERSATIONS")
-        .map_or(crate::scale::scaled(1000, 3000), |text| text.parse().expect("a number"))
+        .map_or(testkit::scale::scaled(1000, 3000), |text| text.parse().expect("a number"))
 }
 
 pub(super) struct Random(pub(super) u64);
@@ -154,7 +154,7 @@ fn with_offers(mut corpus: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
         key: Some(KEY.id()),
         open: false,
     };
-    let hello = hello::ClientHello { offer: Some(offer), ..crate::raw::hello(hello::Want::Auto) };
+    let hello = hello::ClientHello { offer: Some(offer), ..testkit::raw::hello(hello::Want::Auto) };
     let bytes = hello::encode(&Message::ClientHello(hello));
     let count = corpus.len();
     corpus.extend(std::iter::repeat_n(bytes, count));

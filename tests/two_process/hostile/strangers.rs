@@ -3,12 +3,12 @@
 use std::{fs, net::TcpListener, os::fd::AsRawFd, time::Duration};
 
 use libtest_mimic::Trial;
+use testkit::raw::{Raw, hello as greeting};
 use ucrpc::transport::proto::hello::{self, Message, Want};
 
 use crate::{
     Outcome,
     process::{Env, Peer, TRUST},
-    raw::{Raw, hello as greeting},
 };
 
 pub(super) fn trials() -> Vec<Trial> {

@@ -11,6 +11,10 @@ use std::{
 };
 
 use libtest_mimic::Trial;
+use testkit::{
+    echo::{EchoClient, EchoRequest},
+    raw::{CLOSES, Raw},
+};
 use ucrpc::{
     Channel, Code,
     raw::{
@@ -23,10 +27,8 @@ use ucrpc::{
 use super::{frames, hellos, mutations};
 use crate::{
     Outcome,
-    echo::{EchoClient, EchoRequest},
     negotiation::NO_UCX,
     process::{Env, Peer},
-    raw::{CLOSES, Raw},
 };
 
 /// How long the attack takes, and how long the quiet time before it.

@@ -9,6 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use testkit::{
+    block_on::block_on,
+    calls::{bytes_of, check_failures, check_payloads, check_sizes, check_stream, request},
+    echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
+};
 use ucrpc::{
     Channel, Code, Server,
     raw::{
@@ -19,12 +24,7 @@ use ucrpc::{
 };
 
 use super::{Program, Words, report};
-use crate::{
-    block_on::block_on,
-    calls::{bytes_of, check_failures, check_payloads, check_sizes, check_stream, request},
-    echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
-    process::now_us,
-};
+use crate::process::now_us;
 
 /// A time limit that is longer than any of these operations.
 const LONG: Duration = Duration::from_secs(60);

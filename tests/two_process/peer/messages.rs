@@ -8,13 +8,13 @@ use std::{
     time::Instant,
 };
 
-use ucrpc::transport::{Connection, ErrorKind, Frame, SendError, Sender};
-
-use super::report;
-use crate::{
+use testkit::{
     block_on::block_on,
     frames::{Rng, Sum, check_numbered, numbered, random_bytes, sizes_around},
 };
+use ucrpc::transport::{Connection, ErrorKind, Frame, SendError, Sender};
+
+use super::report;
 
 /// Whether [`collect`] may begin to read.
 static READ: (Mutex<bool>, Condvar) = (Mutex::new(false), Condvar::new());

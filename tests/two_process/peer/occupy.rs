@@ -11,10 +11,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::block_on::block_on;
 use ucrpc::transport::{Body, Connection, Error, Frame, Result, SendError, Sender, Sent};
 
 use super::{messages, report};
-use crate::{block_on::block_on, process::now_us};
+use crate::process::now_us;
 
 /// How long pending operations may take to end after their connection, on a busy machine or in a guest without KVM.
 const PENDING: Duration = Duration::from_secs(10);

@@ -7,6 +7,11 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use rustix::process::Signal;
+use testkit::{
+    child::{Peer, parent_line},
+    echo::{EchoRequest, EchoResponse, EchoServer, echo_server},
+    scale::scaled,
+};
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet, block_in_place};
 use tokio::time::sleep;
@@ -16,11 +21,8 @@ use ucrpc_names::{Election, FencingToken};
 use super::members::{HOSTS, Members, compact, encode, keys, name};
 use super::{follow, until};
 use crate::bed::{Bed, Case, cases};
-use crate::child::{Peer, parent_line};
 use crate::cluster::outside::is_isolated;
 use crate::cluster::{MS, SECOND, call, proxy};
-use crate::echo::{EchoRequest, EchoResponse, EchoServer, echo_server};
-use crate::scale::scaled;
 
 pub const CASES: &[Case] = cases![real_election_never_has_two_leaders];
 

@@ -87,5 +87,5 @@ pub fn compact() {
         let revision = ask("kv/put", json!({ "key": encode("other") }))["header"]["revision"].take();
         http(HOSTS[0], "POST /v3/kv/compaction", &json!({ "revision": revision }).to_string()).is_ok()
     };
-    crate::wait::eventually("etcd compacts", attempt);
+    testkit::wait::eventually("etcd compacts", attempt);
 }

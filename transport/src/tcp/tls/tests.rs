@@ -1,4 +1,6 @@
-#[path = "../../../../tests/util/certs.rs"]
+// The test kit depends on this crate, which therefore takes only this file.
+#[path = "../../../../tests/kit/src/certs.rs"]
+#[allow(unreachable_pub, dead_code, reason = "it is a part of a library")]
 mod certs;
 
 use std::{

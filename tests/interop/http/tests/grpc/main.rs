@@ -1,7 +1,5 @@
 //! gRPC and JSON with tonic, grpcio, nginx and curl. `cargo xtask test grpc` runs the tests that need the last three.
 
-#[path = "../../../../util/certs.rs"]
-mod certs;
 mod channel;
 mod demanding;
 mod frames;
@@ -10,8 +8,6 @@ mod http1;
 mod json;
 mod limits;
 mod outcomes;
-#[path = "../../../../util/ports.rs"]
-mod ports;
 mod proxies;
 mod stopping;
 mod tls;

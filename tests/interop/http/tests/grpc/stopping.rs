@@ -6,11 +6,12 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use testkit::ports::free_port;
 use tokio::{sync::watch, task::JoinSet};
 use ucrpc::Streaming;
 use ucrpc_http_interop::api::mirror_client::MirrorClient;
 
-use crate::{frames::*, ports::free_port, *};
+use crate::{frames::*, *};
 
 /// A client with one open call, and its server, which has sent its GOAWAY.
 async fn stopping() -> (Server, Peer) {

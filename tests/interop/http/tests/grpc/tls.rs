@@ -1,9 +1,10 @@
 //! The same over TLS, with certificates on both sides.
 
+use testkit::certs::Authority;
 use ucrpc::transport::{ConnectionConfig, Tls};
 use ucrpc_http_interop::example::echo_service_client::EchoServiceClient;
 
-use crate::{certs::Authority, *};
+use crate::*;
 
 fn tls(authority: &Authority, name: &str) -> Tls {
     let issued = authority.issue(&[name]);

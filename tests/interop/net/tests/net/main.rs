@@ -1,7 +1,5 @@
 //! Clients and servers that others wrote, over `ucrpc-net`.
 
-#[path = "../../../../util/ports.rs"]
-mod ports;
 mod with_hyper;
 mod with_redis;
 mod with_tarpc;

@@ -19,7 +19,7 @@ async fn pass_on(listener: TcpListener, port: u16) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs redis-server"]
 async fn a_redis_client_stores_and_finds_values() {
-    let port = crate::ports::free_port();
+    let port = testkit::ports::free_port();
     let mut server = Command::new("redis-server");
     server.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
     let _server = server.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("redis-server is installed");

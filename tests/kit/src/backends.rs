@@ -1,7 +1,5 @@
 //! The transports under test, their addresses, and the choice of those that run.
 
-#![allow(dead_code, reason = "each suite uses a part")]
-
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use libtest_mimic::Trial;
@@ -9,7 +7,7 @@ use ucrpc_transport::Address;
 
 /// The kind of transport of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Carrier {
+pub enum Carrier {
     Mem,
     /// A byte stream: TCP or a Unix socket.
     Stream,
@@ -19,19 +17,19 @@ pub(crate) enum Carrier {
 
 /// A transport under test.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Backend {
-    pub(crate) name: &'static str,
-    pub(crate) environment: &'static [(&'static str, &'static str)],
-    pub(crate) carrier: Carrier,
+pub struct Backend {
+    pub name: &'static str,
+    pub environment: &'static [(&'static str, &'static str)],
+    pub carrier: Carrier,
     /// The address for a server. If it is only a scheme, [`Self::address`] adds a name.
-    pub(crate) listen: &'static str,
+    pub listen: &'static str,
     /// What connections must report as their transport at the end.
-    pub(crate) transport: &'static str,
+    pub transport: &'static str,
     /// The lane that UCX must use. It is empty if any will do.
-    pub(crate) lane: &'static str,
+    pub lane: &'static str,
 }
 
-pub(crate) const TCP: Backend = Backend {
+pub const TCP: Backend = Backend {
     name: "tcp",
     environment: &[("UCRPC_UCX_LIBRARY", "none")],
     carrier: Carrier::Stream,
@@ -39,14 +37,13 @@ pub(crate) const TCP: Backend = Backend {
     transport: "tcp",
     lane: "",
 };
-pub(crate) const MEM: Backend =
-    Backend { name: "mem", carrier: Carrier::Mem, listen: "mem://", transport: "mem", ..TCP };
-pub(crate) const UNIX: Backend = Backend { name: "unix", listen: "unix://", transport: "unix", ..TCP };
-pub(crate) const SHM: Backend =
+pub const MEM: Backend = Backend { name: "mem", carrier: Carrier::Mem, listen: "mem://", transport: "mem", ..TCP };
+pub const UNIX: Backend = Backend { name: "unix", listen: "unix://", transport: "unix", ..TCP };
+pub const SHM: Backend =
     Backend { name: "shm", carrier: Carrier::SharedMemory, listen: "shm://", transport: "shared memory", ..TCP };
-pub(crate) const AUTO_TCP: Backend = Backend { name: "auto-none", listen: "auto://127.0.0.1:0", ..TCP };
-pub(crate) const AUTO_SHM: Backend = Backend { name: "auto-shm", listen: AUTO_TCP.listen, ..SHM };
-pub(crate) const UCX: Backend = Backend {
+pub const AUTO_TCP: Backend = Backend { name: "auto-none", listen: "auto://127.0.0.1:0", ..TCP };
+pub const AUTO_SHM: Backend = Backend { name: "auto-shm", listen: AUTO_TCP.listen, ..SHM };
+pub const UCX: Backend = Backend {
     name: "ucx-all",
     environment: &[],
     carrier: Carrier::Ucx,
@@ -54,8 +51,8 @@ pub(crate) const UCX: Backend = Backend {
     transport: "ucx",
     lane: "",
 };
-pub(crate) const UCX_TCP: Backend = Backend { name: "ucx-tcp", environment: &[("UCX_TLS", "tcp")], lane: "tcp", ..UCX };
-pub(crate) const UCX_POSIX: Backend =
+pub const UCX_TCP: Backend = Backend { name: "ucx-tcp", environment: &[("UCX_TLS", "tcp")], lane: "tcp", ..UCX };
+pub const UCX_POSIX: Backend =
     Backend { name: "ucx-posix", environment: &[("UCX_TLS", "posix")], lane: "posix", ..UCX };
 
 /// Both sides use one device, because with two UCX would use both.
@@ -74,24 +71,29 @@ const CARD_BACKENDS: &[Backend] = &[
 ];
 
 impl Backend {
-    pub(crate) fn is_ucx(&self) -> bool {
+    pub fn is_ucx(&self) -> bool {
         self.carrier == Carrier::Ucx
     }
 
-    pub(crate) fn is_verbs(&self) -> bool {
+    pub fn is_verbs(&self) -> bool {
         RDMA_BACKENDS.iter().any(|b| b.name == self.name)
     }
 
-    pub(crate) fn has_socket(&self) -> bool {
+    pub fn has_socket(&self) -> bool {
         self.carrier != Carrier::Mem
     }
 
-    pub(crate) fn is_stream(&self) -> bool {
+    pub fn is_stream(&self) -> bool {
         self.carrier == Carrier::Stream
     }
 
+    /// All that calls may report as their transport.
+    pub fn transports(&self) -> Vec<&'static str> {
+        if self.name.starts_with("auto") { vec!["tcp", self.transport] } else { vec![self.transport] }
+    }
+
     /// A new address to listen on.
-    pub(crate) fn address(&self) -> Address {
+    pub fn address(&self) -> Address {
         // A dropped listener frees its name a moment later.
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let next = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -104,18 +106,18 @@ impl Backend {
     }
 }
 
-/// Whether the tests must use verbs, as in a guest of `cargo xtask rdma-vm`. The simulated card gets the same cases and deadlines.
-pub(crate) fn in_guest() -> bool {
+/// Returns true if the tests must use verbs, as in a guest of `cargo xtask rdma-vm`. The simulated card gets the same cases and deadlines.
+pub fn in_guest() -> bool {
     std::env::var_os("UCRPC_TEST_RDMA").is_some()
 }
 
-/// Whether this process runs under `cargo xtask card`.
-pub(crate) fn on_card() -> bool {
+/// Returns true if this process runs under `cargo xtask card`.
+pub fn on_card() -> bool {
     std::env::var_os("CARD_FABRIC").is_some()
 }
 
 /// Returns the backends over verbs if the tests must use those, and otherwise `usual`.
-pub(crate) fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
+pub fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
     match (in_guest(), on_card()) {
         (false, _) => usual,
         (true, false) => RDMA_BACKENDS,
@@ -123,7 +125,7 @@ pub(crate) fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
     }
 }
 
-pub(crate) fn named(backends: &'static [Backend], name: &str) -> &'static Backend {
+pub fn named(backends: &'static [Backend], name: &str) -> &'static Backend {
     backends.iter().find(|backend| backend.name == name).expect("a known backend")
 }
 
@@ -134,7 +136,7 @@ pub(crate) fn named(backends: &'static [Backend], name: &str) -> &'static Backen
 /// # Panics
 ///
 /// If the variable names a backend that has no trial, or has names of both kinds.
-pub(crate) fn chosen(mut trials: Vec<Trial>) -> Vec<Trial> {
+pub fn chosen(mut trials: Vec<Trial>) -> Vec<Trial> {
     let Ok(list) = std::env::var("UCRPC_BACKENDS") else { return trials };
     let leaves_out = list.starts_with('-');
     let is_of = |trial: &Trial, name: &str| trial.name().split('/').next() == Some(name.trim_start_matches('-'));

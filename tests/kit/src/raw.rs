@@ -6,22 +6,22 @@ use std::{
     time::Duration,
 };
 
-use ucrpc::transport::proto::{
+use ucrpc_transport::proto::{
     header::{Credit, FrameHeader, Kind, MAX_HEADER, encode_prefix},
     hello::{self, Accept, ClientHello, Decoded, Message, Want},
 };
 
 /// How long the server may take to close a connection that violates the protocol.
-pub(super) const CLOSES: Duration = Duration::from_secs(20);
+pub const CLOSES: Duration = Duration::from_secs(20);
 
-pub(crate) struct Raw<S = TcpStream> {
-    pub(crate) stream: S,
+pub struct Raw<S = TcpStream> {
+    pub stream: S,
     /// The server's Accept, if it has accepted the connection.
-    pub(crate) accept: Option<Accept>,
+    pub accept: Option<Accept>,
 }
 
 /// The hello of an ordinary client that wants TCP.
-pub(crate) fn hello(want: Want) -> ClientHello {
+pub fn hello(want: Want) -> ClientHello {
     ClientHello {
         want,
         required_features: 0,
@@ -39,26 +39,26 @@ pub(crate) fn hello(want: Want) -> ClientHello {
 
 impl Raw {
     /// Connects, and sends nothing.
-    pub(crate) fn connect(port: &str) -> Self {
+    pub fn connect(port: &str) -> Self {
         let stream = TcpStream::connect(port).expect("the server listens");
         stream.set_read_timeout(Some(CLOSES)).expect("a timeout");
         Self { stream, accept: None }
     }
 
     /// Connects, and completes the handshake for TCP.
-    pub(crate) fn open(port: &str) -> Self {
+    pub fn open(port: &str) -> Self {
         Self::greet(Self::connect(port).stream)
     }
 
     /// Ends the sending direction.
-    pub(crate) fn finish(&mut self) {
+    pub fn finish(&mut self) {
         let _ = self.stream.shutdown(Shutdown::Write);
     }
 }
 
 impl<S: Read + Write> Raw<S> {
     /// Completes the handshake, so that frames can follow on this stream.
-    pub(crate) fn greet(stream: S) -> Self {
+    pub fn greet(stream: S) -> Self {
         let mut raw = Self { stream, accept: None };
         raw.say(&Message::ClientHello(hello(Want::Tcp)));
         match raw.answer() {
@@ -69,38 +69,38 @@ impl<S: Read + Write> Raw<S> {
     }
 
     /// The next message of the negotiation.
-    pub(crate) fn answer(&mut self) -> Message {
+    pub fn answer(&mut self) -> Message {
         read_message(&mut self.stream).expect("the server answers").0
     }
 
-    pub(crate) fn say(&mut self, message: &Message) {
+    pub fn say(&mut self, message: &Message) {
         self.write(&hello::encode(message));
     }
 
     /// Writes bytes. Ignores errors, because the server may already have closed the connection.
-    pub(crate) fn write(&mut self, bytes: &[u8]) {
+    pub fn write(&mut self, bytes: &[u8]) {
         let _ = self.stream.write_all(bytes);
     }
 
     /// A header for this connection.
-    pub(crate) fn header(&self, kind: Kind, seq: u32) -> FrameHeader {
+    pub fn header(&self, kind: Kind, seq: u32) -> FrameHeader {
         let accept = self.accept.as_ref().expect("open");
         FrameHeader::new(kind, accept.conn, accept.generation, seq)
     }
 
     /// Writes a frame. Its header may contradict its payload.
-    pub(crate) fn frame(&mut self, header: &FrameHeader, payload: &[u8]) {
+    pub fn frame(&mut self, header: &FrameHeader, payload: &[u8]) {
         self.write(&frame(header, payload));
     }
 
     /// Waits until the server closes the connection, whatever it sends before.
-    pub(crate) fn expect_closed(&mut self, what: &str) {
+    pub fn expect_closed(&mut self, what: &str) {
         expect_closed(&mut self.stream, what);
     }
 }
 
 /// Waits until the server closes this socket, whatever it sends before.
-pub(crate) fn expect_closed(stream: &mut impl Read, what: &str) {
+pub fn expect_closed(stream: &mut impl Read, what: &str) {
     let mut bytes = [0; 4096];
     loop {
         match stream.read(&mut bytes) {
@@ -113,7 +113,7 @@ pub(crate) fn expect_closed(stream: &mut impl Read, what: &str) {
 }
 
 /// A frame's bytes.
-pub(crate) fn frame(header: &FrameHeader, payload: &[u8]) -> Vec<u8> {
+pub fn frame(header: &FrameHeader, payload: &[u8]) -> Vec<u8> {
     let mut bytes = [0; MAX_HEADER];
     let len = header.encode(&mut bytes);
     let mut out = encode_prefix(len, payload.len() as u64).to_vec();
@@ -123,7 +123,7 @@ pub(crate) fn frame(header: &FrameHeader, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Reads a negotiation message and the bytes after it. `None` if the stream ends, or contains something else.
-pub(crate) fn read_message(from: &mut impl Read) -> Option<(Message, Vec<u8>)> {
+pub fn read_message(from: &mut impl Read) -> Option<(Message, Vec<u8>)> {
     let (mut bytes, mut part) = (Vec::new(), [0; 4096]);
     loop {
         if let Decoded::Message(message, used) = hello::decode(&bytes).ok()? {

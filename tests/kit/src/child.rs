@@ -1,9 +1,6 @@
 //! Runs each case in a child process, because UCX reads its settings once per process, and aborts on misuse.
 
-#![allow(dead_code, reason = "each suite uses a part")]
-
-#[path = "card.rs"]
-pub(crate) mod card;
+pub mod card;
 
 use std::{
     io::{BufRead, BufReader, Write},
@@ -15,11 +12,11 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// Names the case that a child process runs: `backend/case`.
-pub(crate) const CHILD: &str = "UCRPC_CHILD";
+pub const CHILD: &str = "UCRPC_CHILD";
 
 /// The `main` of a suite, which runs its trials. A child process instead calls `case` with the names of its backend and
 /// its case, and ends if that takes longer than `patience`.
-pub(crate) fn main(trials: fn() -> Vec<Trial>, case: fn(&str, &str), patience: Duration) -> ExitCode {
+pub fn main(trials: fn() -> Vec<Trial>, case: fn(&str, &str), patience: Duration) -> ExitCode {
     let Ok(name) = std::env::var(CHILD) else {
         return libtest_mimic::run(&Arguments::from_args(), trials()).exit_code();
     };
@@ -34,7 +31,7 @@ pub(crate) fn main(trials: fn() -> Vec<Trial>, case: fn(&str, &str), patience: D
 }
 
 /// A trial that runs in a child process. Its name ends with `backend/case`.
-pub(crate) fn trial(name: String, environment: &'static [(&str, &str)]) -> Trial {
+pub fn trial(name: String, environment: &'static [(&str, &str)]) -> Trial {
     Trial::test(name.clone(), move || run(environment, &name))
 }
 
@@ -62,19 +59,19 @@ fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
 }
 
 /// A second process, which talks in lines. Dropping it kills the process.
-pub(crate) struct Peer {
+pub struct Peer {
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl Peer {
     /// Runs the case with this name in another process.
-    pub(crate) fn start(backend: &str, case: &str) -> Self {
+    pub fn start(backend: &str, case: &str) -> Self {
         Self::start_with(backend, case, &[])
     }
 
     /// Like [`Self::start`], with these further variables.
-    pub(crate) fn start_with(backend: &str, case: &str, environment: &[(&str, &str)]) -> Self {
+    pub fn start_with(backend: &str, case: &str, environment: &[(&str, &str)]) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.envs(environment.iter().copied());
         command.env(CHILD, format!("{backend}/{case}")).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -83,21 +80,21 @@ impl Peer {
         Self { child, output }
     }
 
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub(crate) fn signal(&self, signal: Signal) {
+    pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
     }
 
     /// Closes the input of the process, and waits for its end.
-    pub(crate) fn wait(&mut self) -> ExitStatus {
+    pub fn wait(&mut self) -> ExitStatus {
         self.child.wait().expect("the process exists")
     }
 
     /// Waits for the line `listening on ADDRESS`. UCX may print warnings before it.
-    pub(crate) fn read_address(&mut self) -> String {
+    pub fn read_address(&mut self) -> String {
         loop {
             if let Some(address) = self.read_line().strip_prefix("listening on ") {
                 return address.to_owned();
@@ -106,14 +103,14 @@ impl Peer {
     }
 
     /// Waits for the next line that the process prints.
-    pub(crate) fn read_line(&mut self) -> String {
+    pub fn read_line(&mut self) -> String {
         let mut line = String::new();
         assert!(self.output.read_line(&mut line).expect("a line") > 0, "the process has ended");
         line.trim_end().to_owned()
     }
 
     /// Sends a line, which the process reads with [`parent_line`].
-    pub(crate) fn write_line(&self, line: &str) {
+    pub fn write_line(&self, line: &str) {
         writeln!(self.child.stdin.as_ref().expect("piped"), "{line}").expect("the process reads");
     }
 }
@@ -125,6 +122,6 @@ impl Drop for Peer {
 }
 
 /// In a second process, waits for the next line of its parent. Returns `None` when the parent has gone.
-pub(crate) fn parent_line() -> Option<String> {
+pub fn parent_line() -> Option<String> {
     std::io::stdin().lines().next()?.ok()
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 /// Wakes a thread.
-pub(crate) struct Unpark(pub(crate) Thread);
+pub struct Unpark(pub Thread);
 
 impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
@@ -17,7 +17,7 @@ impl Wake for Unpark {
 }
 
 /// Blocks this thread on a future. The thread must not be a dispatcher's.
-pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
+pub fn block_on<F: Future>(future: F) -> F::Output {
     let waker = Arc::new(Unpark(std::thread::current())).into();
     let mut future = pin!(future);
     loop {

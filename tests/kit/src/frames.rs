@@ -6,14 +6,14 @@ use bytes::Bytes;
 use ucrpc_transport::Frame;
 
 /// A small generator of pseudo-random numbers (xorshift), so that a failure can be repeated.
-pub(crate) struct Rng(u64);
+pub struct Rng(u64);
 
 impl Rng {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    pub(crate) fn next(&mut self) -> u64 {
+    fn next(&mut self) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
@@ -21,14 +21,14 @@ impl Rng {
     }
 
     /// A number below `end`.
-    pub(crate) fn below(&mut self, end: u64) -> u64 {
+    pub fn below(&mut self, end: u64) -> u64 {
         (self.next() >> 11) % end
     }
 }
 
 /// Bytes that depend on a seed, without a short pattern that repeats. They are pieces of a table, because a debug build
 /// would spend more time on these numbers than on all that the tests check.
-pub(crate) fn random_bytes(seed: u64, len: usize) -> Bytes {
+pub fn random_bytes(seed: u64, len: usize) -> Bytes {
     const PIECE: usize = 4096;
     // The test peers of the releases check what they receive against the same table, so it must not change.
     static TABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
@@ -48,18 +48,18 @@ pub(crate) fn random_bytes(seed: u64, len: usize) -> Bytes {
 
 /// The checksums of head and body, and their lengths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Sum {
+pub struct Sum {
     head: (usize, u32),
     body: (usize, u32),
 }
 
 impl Sum {
-    pub(crate) fn of(head: &[u8], body: &[u8]) -> Self {
+    pub fn of(head: &[u8], body: &[u8]) -> Self {
         Self { head: (head.len(), crc32c::crc32c(head)), body: (body.len(), crc32c::crc32c(body)) }
     }
 
     /// The checksums of a received frame. Its body must have arrived.
-    pub(crate) fn of_frame(frame: Frame) -> Self {
+    pub fn of_frame(frame: Frame) -> Self {
         let body = frame.body.into_bytes().expect("the body was received");
         Self::of(&frame.head, &body)
     }
@@ -67,7 +67,7 @@ impl Sum {
 
 /// The `number`-th frame of a sender. Its head starts with both numbers, and they determine the rest, which looks
 /// random.
-pub(crate) fn numbered(sender: u32, number: u32, head: usize, body: usize) -> Frame {
+pub fn numbered(sender: u32, number: u32, head: usize, body: usize) -> Frame {
     let seed = u64::from(sender) << 32 | u64::from(number);
     let mut bytes = Vec::with_capacity(head.max(8));
     bytes.extend_from_slice(&sender.to_le_bytes());
@@ -79,7 +79,7 @@ pub(crate) fn numbered(sender: u32, number: u32, head: usize, body: usize) -> Fr
 }
 
 /// Checks a [`numbered`] frame and returns its sender and number.
-pub(crate) fn check_numbered(frame: Frame) -> (u32, u32) {
+pub fn check_numbered(frame: Frame) -> (u32, u32) {
     let word = |at: usize| u32::from_le_bytes(frame.head[at..at + 4].try_into().expect("four bytes"));
     let (sender, number) = (word(0), word(4));
     let expected = numbered(sender, number, frame.head.len(), frame.body.len() as usize);
@@ -112,7 +112,7 @@ const THRESHOLDS: [usize; 18] = [
 ];
 
 /// Each threshold, and one byte less and more. Also the same lengths minus a header of 16 to 40 bytes.
-pub(crate) fn sizes_around(largest: usize) -> Vec<usize> {
+pub fn sizes_around(largest: usize) -> Vec<usize> {
     let near = |t: usize| [t - 1, t, t + 1, t.saturating_sub(16), t.saturating_sub(24), t.saturating_sub(40)];
     let mut sizes: Vec<_> = THRESHOLDS.into_iter().filter(|t| *t <= largest).flat_map(near).collect();
     sizes.sort_unstable();

@@ -15,11 +15,11 @@ const SEND_NOTHING: &[&str] =
     &["bytes_and_frames_do_not_mix", "connecting_counts_towards_the_deadline", "the_pipe_reports_a_failed_connect"];
 
 /// A fabric with no other processes, so that its counters show one case. Dropping it deletes it.
-pub(crate) struct Fabric(PathBuf);
+pub struct Fabric(PathBuf);
 
 impl Fabric {
     /// Returns `None` unless this process runs under `cargo xtask card`.
-    pub(crate) fn new() -> Option<Self> {
+    pub fn new() -> Option<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("case.{}.{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let folder = PathBuf::from(std::env::var_os(FABRIC)?).join(name);
@@ -28,12 +28,12 @@ impl Fabric {
     }
 
     /// Puts a process and its children on this fabric.
-    pub(crate) fn attach(&self, command: &mut Command) {
+    pub fn attach(&self, command: &mut Command) {
         command.env(FABRIC, &self.0);
     }
 
     /// Fails if the card has reported a fault, such as a dead key, or if the case has silently taken another transport.
-    pub(crate) fn judge(&self, case: &str) -> Result<(), String> {
+    pub fn judge(&self, case: &str) -> Result<(), String> {
         if let Ok(faults) = fs::read_to_string(self.0.join("faults")) {
             return Err(format!("the card has reported faults:\n{faults}"));
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A port that is free on 127.0.0.1, and that this process has not returned before. It is below the range from which Linux
 /// serves those who ask for any port, so no other test gets it before the caller's server listens.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 10_000;
     static NEXT: AtomicU32 = AtomicU32::new(0);

@@ -1,4 +1,4 @@
-//! The service that these tests call.
+//! The service that most tests call, and its generated code.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

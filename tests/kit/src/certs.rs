@@ -1,25 +1,23 @@
 //! Certificates for tests. They are made for each run, so no key is in the repository and nothing expires by surprise.
 
-#![allow(dead_code, reason = "each suite uses a part")]
-
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType, date_time_ymd};
 
 /// The year at whose start certificates expire, and that moment in seconds since 1970.
-pub(crate) const YEAR: i32 = 2100;
-pub(crate) const EXPIRES: u64 = 4_102_444_800;
+pub const YEAR: i32 = 2100;
+pub const EXPIRES: u64 = 4_102_444_800;
 
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 /// A certificate and its key, in PEM.
-pub(crate) struct Issued {
-    pub(crate) certificate: String,
-    pub(crate) key: String,
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
 }
 
 impl Authority {
-    pub(crate) fn new(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         Self(CertifiedIssuer::self_signed(Self::params(name), KeyPair::generate().unwrap()).unwrap())
     }
 
@@ -30,25 +28,25 @@ impl Authority {
         params
     }
 
-    pub(crate) fn pem(&self) -> String {
+    pub fn pem(&self) -> String {
         self.0.pem()
     }
 
     /// A certificate for these DNS names and URIs, and for this host.
-    pub(crate) fn issue(&self, names: &[&str]) -> Issued {
+    pub fn issue(&self, names: &[&str]) -> Issued {
         self.issue_until(names, YEAR)
     }
 
-    pub(crate) fn issue_until(&self, names: &[&str], year: i32) -> Issued {
+    pub fn issue_until(&self, names: &[&str], year: i32) -> Issued {
         self.issue_with(names, |params| params.not_after = date_time_ymd(year, 1, 1))
     }
 
     /// An authority whose own certificate comes from this one.
-    pub(crate) fn intermediate(&self, name: &str) -> Self {
+    pub fn intermediate(&self, name: &str) -> Self {
         Self(CertifiedIssuer::signed_by(Self::params(name), KeyPair::generate().unwrap(), &self.0).unwrap())
     }
 
-    pub(crate) fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Issued {
+    pub fn issue_with(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Issued {
         let all = names.iter().chain(&["localhost", "127.0.0.1"]).map(ToString::to_string);
         let (uris, hosts): (Vec<_>, Vec<_>) = all.partition(|name| name.contains("://"));
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -59,14 +57,14 @@ impl Authority {
     }
 
     /// Writes `ca.crt`, and returns its path.
-    pub(crate) fn write(&self, folder: &Path) -> String {
+    pub fn write(&self, folder: &Path) -> String {
         write(folder, "ca.crt", &self.pem())
     }
 }
 
 impl Issued {
     /// Writes `NAME.crt` and `NAME.key`, and returns their paths.
-    pub(crate) fn write(&self, folder: &Path, name: &str) -> [String; 2] {
+    pub fn write(&self, folder: &Path, name: &str) -> [String; 2] {
         [write(folder, &format!("{name}.crt"), &self.certificate), write(folder, &format!("{name}.key"), &self.key)]
     }
 }

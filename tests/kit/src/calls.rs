@@ -14,7 +14,7 @@ use ucrpc::{Code, Deadline, Streaming};
 use crate::echo::{EchoClient, EchoRequest, EchoResponse};
 
 /// Bytes that depend on a seed. They come from a table, because a debug build would spend most of its time on computing them.
-pub(crate) fn bytes_of(seed: usize, len: usize) -> Bytes {
+pub fn bytes_of(seed: usize, len: usize) -> Bytes {
     // The content repeats after this.
     const PERIOD: usize = 1 << 16;
     static TABLE: LazyLock<Vec<u8>> =
@@ -26,12 +26,12 @@ pub(crate) fn bytes_of(seed: usize, len: usize) -> Bytes {
     bytes.into()
 }
 
-pub(crate) fn request(payload: Bytes) -> EchoRequest {
+pub fn request(payload: Bytes) -> EchoRequest {
     EchoRequest { payload, ..EchoRequest::default() }
 }
 
 /// Requests, responses and attachments of growing sizes, metadata, and every compression.
-pub(crate) fn check_payloads(client: &EchoClient, transports: &[&str]) {
+pub fn check_payloads(client: &EchoClient, transports: &[&str]) {
     for i in 0..50 {
         let payload = bytes_of(i, i * 11);
         let attachment = bytes_of(i + 1, i * 13);
@@ -59,7 +59,7 @@ pub(crate) fn check_payloads(client: &EchoClient, transports: &[&str]) {
 }
 
 /// Payloads and attachments around every threshold of the transport.
-pub(crate) fn check_sizes(client: &EchoClient) {
+pub fn check_sizes(client: &EchoClient) {
     let around = [0_usize, 1 << 10, 8 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 5 << 20];
     for (i, middle) in around.into_iter().enumerate() {
         for len in [middle.max(1) - 1, middle, middle + 1] {
@@ -76,7 +76,7 @@ pub(crate) fn check_sizes(client: &EchoClient) {
 }
 
 /// All failures that the server reports. The handler panics once.
-pub(crate) fn check_failures(client: &EchoClient) {
+pub fn check_failures(client: &EchoClient) {
     let beside = client.echo(EchoRequest { sleep_ms: 20, ..request(bytes_of(1, 9)) }).into_future();
     // In an emulated guest, the handler's panic takes seconds to print its backtrace.
     let failing = |code| {
@@ -105,7 +105,7 @@ pub(crate) fn check_failures(client: &EchoClient) {
 }
 
 /// Messages in both directions: one after the other, then all at once. Returns both streams, which are still open.
-pub(crate) fn check_stream(client: &EchoClient) -> (StreamSender<EchoRequest>, Streaming<EchoResponse>) {
+pub fn check_stream(client: &EchoClient) -> (StreamSender<EchoRequest>, Streaming<EchoResponse>) {
     let channel = client.caller();
     let (mut requests, stream) = Streaming::channel(4);
     let mut responses = client.chat(stream).blocking().unwrap();
