@@ -11,7 +11,7 @@ use ucrpc_openraft::{Leader, redirect_read, redirect_write};
 
 use super::*;
 
-#[path = "../../../../tests/util/ports.rs"]
+#[path = "../../../../tests/kit/src/ports.rs"]
 mod ports;
 
 mod proto {
