@@ -5,12 +5,13 @@
 use std::{
     io::{BufRead, BufReader, Read},
     path::PathBuf,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Output, Stdio},
     sync::mpsc::{self, Receiver},
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use testkit::process::Process;
 use ucrpc::{Channel, Code};
 
 #[allow(unreachable_pub, reason = "generated code is public")]
@@ -37,22 +38,15 @@ fn example(name: &str) -> Command {
 
 /// A program that is killed with this value.
 struct Running {
-    child: Child,
+    child: Process,
     /// The lines of standard output and standard error.
     lines: Receiver<String>,
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Running {
     /// Starts it, and waits until it says `sign`.
     fn start(command: &mut Command, sign: &str) -> Self {
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+        let mut child = Process::spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
         let (sender, lines) = mpsc::channel();
         let pipes: [Box<dyn Read + Send>; 2] =
             [Box::new(child.stdout.take().expect("piped")), Box::new(child.stderr.take().expect("piped"))];
@@ -81,16 +75,9 @@ impl Running {
     /// Sends Ctrl-C, or waits for a program that ends by itself. Returns whether it succeeded.
     fn end(&mut self, interrupt: bool) -> bool {
         if interrupt {
-            kill_process(Pid::from_child(&self.child), Signal::INT).expect("it runs");
+            self.child.signal(Signal::INT);
         }
-        let deadline = Instant::now() + LIMIT;
-        loop {
-            if let Some(status) = self.child.try_wait().expect("a child") {
-                return status.success();
-            }
-            assert!(Instant::now() < deadline, "it did not end within {LIMIT:?}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        self.child.wait_up_to(LIMIT).success()
     }
 }
 

@@ -99,12 +99,12 @@ impl Service for Shop {
 }
 
 /// A server, and a directory with files for its clients.
-struct Bed {
+struct ServerAndFiles {
     server: Server,
     folder: TempDir,
 }
 
-impl Bed {
+impl ServerAndFiles {
     fn new() -> Self {
         let server = Server::builder().service(Shop).listen("tcp://127.0.0.1:0").start().expect("a server");
         let folder = tempfile::tempdir().expect("a directory");
@@ -179,7 +179,7 @@ impl Said {
 
 #[test]
 fn an_echo_returns_the_same_json() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let json = r#"{"name": "box", "items": [{"number": 7, "price": 1.5}, {"number": 8}], "total": "9007199254740993",
         "blob": "AP8=", "color": "RED", "counts": {"a": -1}}"#;
     let said = bed.json("demo.v1.Shop/Echo", json).out();
@@ -211,7 +211,7 @@ fn an_echo_returns_the_same_json() {
 
 #[test]
 fn json_is_serialized_as_protobuf_prescribes() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let hex = |json: &str| bed.json("Shop/Hex", json).out()["name"].as_str().expect("text").to_owned();
     assert_eq!(hex(r#"{"name": "x"}"#), "0a0178");
     assert_eq!(hex(r#"{"total": 300}"#), "18ac02");
@@ -248,7 +248,7 @@ message Got {
 
 #[test]
 fn no_value_is_changed_on_the_way() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("kinds.proto", KINDS.as_bytes());
     let echo = |json: &str| bed.run(&["Shop/Echo", "--proto", "kinds.proto", "--data", json]);
     for price in ["0.17392748109384713", "123456789.12345678", "1e300"] {
@@ -268,7 +268,7 @@ fn no_value_is_changed_on_the_way() {
 
 #[test]
 fn wrong_json_is_refused_with_the_name_of_the_field() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("kinds.proto", KINDS.as_bytes());
     for (json, words) in [
         (
@@ -290,7 +290,7 @@ fn wrong_json_is_refused_with_the_name_of_the_field() {
 
 #[test]
 fn files_may_come_from_windows() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("request.json", b"\xef\xbb\xbf{\"name\": \"x\"}\r\n");
     assert_eq!(bed.json("Shop/Echo", "@request.json").out()["name"], "x");
     let proto = format!("\u{feff}{}", PROTO.replace('\n', "\r\n"));
@@ -300,7 +300,7 @@ fn files_may_come_from_windows() {
 
 #[test]
 fn the_request_can_come_from_a_file_or_stdin() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("request.json", br#"{"name": "from a file"}"#);
     assert_eq!(bed.json("Shop/Echo", "@request.json").out()["name"], "from a file");
     let mut command = bed.command(&["Shop/Echo", "--proto", "shop.proto", "--data", "-"]);
@@ -313,7 +313,7 @@ fn the_request_can_come_from_a_file_or_stdin() {
 
 #[test]
 fn imports_are_found_next_to_the_proto_file_or_in_given_directories() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let root = bed.folder.path().to_str().expect("UTF-8").to_owned();
     let file = format!("{root}/shop.proto");
     let elsewhere = tempfile::tempdir().expect("a directory");
@@ -328,7 +328,7 @@ fn imports_are_found_next_to_the_proto_file_or_in_given_directories() {
 
 #[test]
 fn attachments_and_metadata_are_sent_and_received() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("there.bin", b"abc\0def");
     let arguments = ["Shop/Echo", "--proto", "shop.proto", "--data", r#"{"name": "n"}"#, "--attachment", "there.bin"];
     let all = [&arguments[..], &["--attachment-out", "back.bin", "--metadata", "tenant=seven", "--stats"]].concat();
@@ -344,7 +344,7 @@ fn attachments_and_metadata_are_sent_and_received() {
 
 #[test]
 fn raw_bytes_need_no_proto_file() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     bed.write("request.bin", &[0x0a, 0x01, 0x78]);
     let said = bed.run(&["demo.v1.Shop/Echo", "--raw", "request.bin"]);
     assert_eq!((said.code, said.out.as_slice()), (Some(0), &[0x0a, 0x01, 0x78][..]), "{}", said.err);
@@ -359,7 +359,7 @@ fn call_and_press_show_their_credentials_and_metadata() {
     let refuse = || Status::new(Code::ERPCAUTH, "who are you?");
     let known = move |shown: &[u8]| if shown == TOKEN.as_bytes() { Ok(()) } else { Err(refuse()) };
     let server = Server::builder().service(Shop).authenticate(known).listen("tcp://127.0.0.1:0").start();
-    let mut bed = Bed::new();
+    let mut bed = ServerAndFiles::new();
     bed.server = server.expect("a server");
     let file = bed.write("token", format!("{TOKEN}\n").as_bytes());
     bed.json("Shop/Echo", "{}").failed(6, &["ERPCAUTH", "who are you?"]);
@@ -386,7 +386,7 @@ fn call_and_press_show_their_credentials_and_metadata() {
 
 #[test]
 fn a_server_of_brpc_is_called_like_others() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let port = util::as_brpc(&bed.server.addresses()[0].to_string());
     let run = |scheme: &str| {
         let address = format!("{scheme}{port}");
@@ -470,7 +470,7 @@ fn each_message_of_a_stream_is_one_line_of_json() {
 
 #[test]
 fn an_error_of_the_server_is_printed_with_its_code_and_text() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let said = bed.json("Shop/Fail", "{}");
     said.failed(6, &["4242", "sold out\\u{1b}[2J"]);
     assert!(!said.err.contains('\u{1b}'), "{}", said.err);
@@ -480,12 +480,14 @@ fn an_error_of_the_server_is_printed_with_its_code_and_text() {
 
 #[test]
 fn an_invalid_response_is_reported() {
-    Bed::new().json("Shop/Nonsense", "{}").failed(1, &["the response is not a valid demo.v1.Order", "--raw"]);
+    ServerAndFiles::new()
+        .json("Shop/Nonsense", "{}")
+        .failed(1, &["the response is not a valid demo.v1.Order", "--raw"]);
 }
 
 #[test]
 fn the_call_fails_when_its_timeout_passes() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let started = std::time::Instant::now();
     let said = bed.run(&["Shop/Slow", "--proto", "shop.proto", "--timeout", "900ms"]);
     said.failed(1, &["no response within 0.9 s", "--timeout"]);
@@ -494,7 +496,7 @@ fn the_call_fails_when_its_timeout_passes() {
 
 #[test]
 fn a_missing_server_and_a_missing_ucx_have_their_own_exit_codes() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let run = |address: &str, env: &[(&str, &str)]| {
         let mut command = call(address, &["Shop/Echo", "--proto", "shop.proto"], &bed.folder);
         Said::of(command.envs(env.iter().copied()).output().expect("it runs"))
@@ -507,7 +509,7 @@ fn a_missing_server_and_a_missing_ucx_have_their_own_exit_codes() {
 
 #[test]
 fn wrong_arguments_are_refused_with_a_hint() {
-    let bed = Bed::new();
+    let bed = ServerAndFiles::new();
     let schema = ["--proto", "shop.proto"];
     bed.json("Shop/Echo", r#"{"nam": "x"}"#).failed(2, &["nam", "its fields: name (string)", "items (repeated "]);
     bed.json("Shop/Echo", r#"{"total": "many"}"#).failed(2, &["the JSON is not a valid demo.v1.Order"]);

@@ -7,7 +7,7 @@ use std::{process::Stdio, time::Duration};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use testkit::{certs, ports};
-use util::{Relay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
+use util::{CountingRelay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
 
 const FIELDS: &[&str] = &[
     "size",
@@ -269,7 +269,7 @@ fn the_server_of_frames_waits_for_a_paused_client() {
 /// Measures while the server stops for 400 ms.
 fn with_a_stall(more: &[&str]) -> Value {
     let server = Server::start("tcp://127.0.0.1:0");
-    let relay = Relay::to(&server);
+    let relay = CountingRelay::to(&server);
     let args = ["perf", "client", "--addr", &relay.address, "--seconds", "2", "--warmup", "0", "--json"];
     let child =
         ucrpc(&[&args, more].concat()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");

@@ -8,7 +8,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use util::{Relay, Server, finish, json, lines, number, run, stderr, stdout, ucrpc};
+use util::{CountingRelay, Server, finish, json, lines, number, run, stderr, stdout, ucrpc};
 
 #[test]
 fn calls_are_made_at_the_rate_and_the_ramp_is_not_counted() {
@@ -83,7 +83,7 @@ fn wrong_arguments_are_refused() {
 }
 
 /// Makes calls for a minute, and returns while it runs.
-fn call_for_a_minute(command: &[&str], through: &Relay) -> Child {
+fn call_for_a_minute(command: &[&str], through: &CountingRelay) -> Child {
     let args = ["--rate", "500", "--seconds", "60", "--timeout", "60", "--json"];
     let child = ucrpc(&[command, &[&through.address], &args].concat())
         .stdout(Stdio::piped())
@@ -102,7 +102,7 @@ fn ctrl_c(child: &Child) {
 fn ctrl_c_prints_the_figures_so_far() {
     let server = Server::start("tcp://127.0.0.1:0");
     for command in [&["press"][..], &["perf", "client", "--warmup", "0", "--addr"]] {
-        let child = call_for_a_minute(command, &Relay::to(&server));
+        let child = call_for_a_minute(command, &CountingRelay::to(&server));
         ctrl_c(&child);
         let output = finish(child);
         // On a busy machine it says that it could not make all calls that were due.
@@ -117,7 +117,7 @@ fn ctrl_c_prints_the_figures_so_far() {
 #[test]
 fn a_second_ctrl_c_ends_it_although_calls_are_unanswered() {
     let server = Server::start("tcp://127.0.0.1:0");
-    let relay = Relay::to(&server);
+    let relay = CountingRelay::to(&server);
     let mut child = call_for_a_minute(&["press"], &relay);
     server.signal(Signal::STOP);
     relay.wait_for_requests();

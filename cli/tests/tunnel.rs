@@ -6,37 +6,29 @@ use std::{
     io::{BufRead, BufReader, ErrorKind, Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
     os::unix::process::CommandExt,
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
     thread,
     time::{Duration, Instant},
 };
 
-use testkit::ports::free_port;
+use testkit::{ports::free_port, process::Process, wait::Wait};
 
 use util::{finish, ucrpc};
 
-/// Ends its process when it is dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
+const SOON: Wait = Wait::up_to(Duration::from_secs(30)).every(Duration::from_millis(50));
 
 /// Starts a tunnel and returns it with the port that it listens on.
-fn tunnel(listen: &str, to: &str) -> (Running, u16) {
+fn tunnel(listen: &str, to: &str) -> (Process, u16) {
     let mut child =
         ucrpc(&["tunnel", "--listen", listen, "--to", to]).stdout(Stdio::piped()).spawn().expect("it starts");
     let mut line = String::new();
     BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it says where it listens");
     let port = line.split(" -> ").next().and_then(|bound| bound.rsplit(':').next()?.parse().ok());
-    (Running(child), port.unwrap_or_else(|| panic!("no port in {line:?}")))
+    (Process::from(child), port.unwrap_or_else(|| panic!("no port in {line:?}")))
 }
 
 /// Two tunnels, one behind the other, that lead to `port`. They speak `scheme` with each other.
-fn tunnels(scheme: &str, port: u16) -> (Running, Running, u16) {
+fn tunnels(scheme: &str, port: u16) -> (Process, Process, u16) {
     let (far, middle) = tunnel(&format!("{scheme}://127.0.0.1:0"), &format!("tcp://127.0.0.1:{port}"));
     let (near, port) = tunnel("tcp://127.0.0.1:0", &format!("{scheme}://127.0.0.1:{middle}"));
     (far, near, port)
@@ -129,9 +121,9 @@ fn a_missing_server_is_reported() {
     assert_eq!(output.status.code(), Some(2), "a tunnel needs a port");
 }
 
-fn start(program: &str, args: &[&str]) -> Running {
+fn start(program: &str, args: &[&str]) -> Process {
     let child = Command::new(program).args(args).stdout(Stdio::null()).stdin(Stdio::null()).spawn();
-    Running(child.unwrap_or_else(|error| panic!("{program}: {error}")))
+    Process::from(child.unwrap_or_else(|error| panic!("{program}: {error}")))
 }
 
 fn output(program: &str, args: &[&str]) -> String {
@@ -144,11 +136,7 @@ fn output(program: &str, args: &[&str]) -> String {
 
 /// Waits until somebody listens.
 fn wait_for(port: u16) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        assert!(Instant::now() < deadline, "nobody listens on port {port}");
-        thread::sleep(Duration::from_millis(20));
-    }
+    SOON.blocking(&format!("somebody listens on port {port}"), || TcpStream::connect(("127.0.0.1", port)).map(drop));
 }
 
 #[test]
@@ -195,9 +183,9 @@ fn iperf3_works_through_tunnels() {
         let run = |server: &[&str], client: &[&str]| {
             let mut command = Command::new("iperf3");
             command.args(["-s", "--forceflush", "-p", &port_text]).args(server).stdout(Stdio::piped());
-            let mut server = Running(command.spawn().unwrap());
+            let mut server = Process::spawn(&mut command);
             // To connect and leave would occupy it for seconds.
-            let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines();
+            let mut lines = BufReader::new(server.stdout.take().unwrap()).lines();
             assert!(lines.any(|line| line.unwrap().contains("listening")));
             output("iperf3", &[&["-c", "127.0.0.1", "-p", &tunnel], client].concat())
         };
@@ -216,7 +204,7 @@ fn iperf3_works_through_tunnels() {
 
 /// A PostgreSQL server with files of its own.
 struct Postgres {
-    server: Running,
+    server: Process,
     port: String,
     _files: tempfile::TempDir,
 }
@@ -243,7 +231,7 @@ impl Postgres {
         assert!(made.success(), "initdb failed");
         let port = free_port();
         let options = ["-h", "127.0.0.1", "-k", "", "-F", "-p", &port.to_string()];
-        let server = Running(command("postgres").args(options).spawn().unwrap());
+        let server = Process::spawn(command("postgres").args(options));
         wait_for(port);
         let this = Self { server, port: port.to_string(), _files: files };
         // It may still be starting.
@@ -295,7 +283,7 @@ fn postgresql_works_through_tunnels() {
                 .args(["-n", "-c", "4", "-T", "300", "postgres"])
                 .stdout(Stdio::null())
                 .stderr(Stdio::null());
-            let client = Running(pgbench.spawn().unwrap());
+            let client = Process::spawn(&mut pgbench);
             wait_for_clients(direct, "4");
             client
         };
@@ -304,23 +292,14 @@ fn postgresql_works_through_tunnels() {
         wait_for_clients(direct, "0");
         let mut client = endless();
         drop(postgres.server);
-        let deadline = Instant::now() + Duration::from_secs(30);
-        let status = loop {
-            if let Some(status) = client.0.try_wait().unwrap() {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "{scheme}: pgbench has not noticed that its server was killed");
-            thread::sleep(Duration::from_millis(50));
-        };
+        let has_noticed = format!("{scheme}: pgbench notices that its server was killed");
+        let status = SOON.blocking(&has_noticed, || client.try_wait().unwrap().ok_or("it runs"));
         assert!(!status.success());
     }
 }
 
 /// Waits until the server has this many connections of `pgbench`.
 fn wait_for_clients(port: &str, count: &str) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while query(port, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'").trim() != count {
-        assert!(Instant::now() < deadline, "the server does not have {count} clients");
-        thread::sleep(Duration::from_millis(50));
-    }
+    let clients = || query(port, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgbench'");
+    SOON.blocking(&format!("the server has {count} clients"), || clients().trim() == count);
 }

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::ports;
+use testkit::{ports, process::Process};
 use ucrpc_http::Http;
 use ucrpc_rpc::{Channel, Server, call::MethodName, client::RawCaller, wire::Limits};
 use ucrpc_transport::{Dispatcher, DispatcherConfig};
@@ -306,16 +306,6 @@ fn promtool_finds_no_fault_in_the_metrics() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Ends its process when it is dropped.
-struct Running(std::process::Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 #[ignore = "needs prometheus"]
 fn prometheus_scrapes_the_server() {
@@ -333,7 +323,7 @@ fn prometheus_scrapes_the_server() {
     let mut prometheus = Command::new("prometheus");
     prometheus.current_dir(&dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
-    let _prometheus = Running(prometheus.arg(format!("--web.listen-address=127.0.0.1:{port}")).spawn().unwrap());
+    let _prometheus = Process::spawn(prometheus.arg(format!("--web.listen-address=127.0.0.1:{port}")));
     let query = |what: &str| {
         let url = format!("http://127.0.0.1:{port}/api/v1/query");
         let output =

@@ -12,9 +12,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use fastrand::Rng;
 pub(crate) use testkit::{
     block_on::{Unpark, block_on},
-    frames::{Rng, Sum, check_numbered, numbered, random_bytes, sizes_around},
+    frames::{Sum, check_numbered, numbered, random_bytes, sizes_around},
     scale::scaled,
     wait::eventually,
 };
@@ -67,7 +68,7 @@ pub fn poll_times<F: Future>(mut future: Pin<&mut F>, times: u64, rng: &mut Rng)
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return Some(output);
         }
-        for _ in 0..rng.below(2000) {
+        for _ in 0..rng.u64(..2000) {
             std::hint::spin_loop();
         }
     }

@@ -69,7 +69,7 @@ pub fn reply(context: CallContext, message: &[u8]) -> ReplyFuture {
 }
 
 /// The dispatchers of server and client, a channel that is attacked, and one that must not notice.
-pub struct Bed {
+pub struct WitnessedServer {
     pub on: testkit::bed::Bed,
     pub server: Server,
     /// The channel whose connection is attacked.
@@ -78,7 +78,7 @@ pub struct Bed {
     witness: Channel,
 }
 
-impl Bed {
+impl WitnessedServer {
     pub fn new(server: ServerBuilder) -> Self {
         without_backtraces();
         let on = testkit::bed::Bed::spawn(&TCP, DispatcherConfig::default(), DispatcherConfig::default());

@@ -13,7 +13,7 @@ use ucrpc::raw::codec::CompressType;
 use ucrpc::raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse};
 use ucrpc::{Code, DispatcherConfig, LocalDispatcher, Server};
 
-use crate::bed::{Bed, Closures, DESCRIPTOR, call, reply};
+use crate::bed::{Closures, DESCRIPTOR, WitnessedServer, call, reply};
 
 const MIB: usize = 1 << 20;
 
@@ -70,7 +70,7 @@ fn compressed_requests_of_waiting_handlers_stay_within_the_limit() {
             reply(context, b"").await
         })
     });
-    let bed = Bed::new(Server::builder().service(service).max_running_bytes(QUOTA as u64));
+    let bed = WitnessedServer::new(Server::builder().service(service).max_running_bytes(QUOTA as u64));
     // Make it before connecting, because the server closes connections that are silent for long.
     let formats = [CompressType::Gzip, CompressType::Zlib, CompressType::Snappy, CompressType::Lz4];
     let bombs = formats.map(|how| request(1, "first", how, &bomb(how, EACH)).repeat(8));
@@ -101,7 +101,7 @@ fn compressed_requests_of_waiting_handlers_stay_within_the_limit() {
 #[test]
 fn a_client_is_served_while_large_requests_of_others_are_decompressed() {
     let service = Closures::default().with("first", |context, _| reply(context, b""));
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let served_beside = |how| {
         let frame = request(1, "first", how, &bomb(how, LARGE));
         let mut attackers = [connect(&bed.server), connect(&bed.server)];
@@ -144,7 +144,7 @@ fn large_messages_leave_as_much_time_to_others_as_their_handlers_take() {
             calls.lock().unwrap().push("call");
             reply(context, b"")
         });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let frame = request(1, "first", CompressType::Snappy, &bomb(CompressType::Snappy, 100 << 10));
     let mut attackers: Vec<_> = (0..8).map(|_| connect(&bed.server)).collect();
     attackers.iter_mut().for_each(|attacker| attacker.write_all(&frame.repeat(3)).unwrap());
@@ -204,7 +204,7 @@ fn short_compressed_messages_take_turns_with_other_connections() {
 
 #[test]
 fn nothing_is_left_of_a_client_that_leaves_while_its_request_is_decompressed() {
-    let bed = Bed::new(Server::builder().service(Closures::default()));
+    let bed = WitnessedServer::new(Server::builder().service(Closures::default()));
     let frame = request(1, "first", CompressType::Gzip, &bomb(CompressType::Gzip, LARGE));
     for _ in 0..3 {
         connect(&bed.server).write_all(&frame.repeat(3)).unwrap();
@@ -230,7 +230,7 @@ fn responses_that_a_client_does_not_read_stay_within_their_quota() {
             reply(context, &vec![7; MIB]).await
         })
     });
-    let bed = Bed::new(Server::builder().service(service).max_running_bytes(QUOTA as u64));
+    let bed = WitnessedServer::new(Server::builder().service(service).max_running_bytes(QUOTA as u64));
     let mut deaf = connect(&bed.server);
     deaf.write_all(&request(1, "first", CompressType::None, b"").repeat(CALLS)).unwrap();
     eventually("all of them run", || bed.server.stats().running == CALLS as u64);

@@ -23,10 +23,10 @@ use ucrpc::{
     Address, CallContext, Channel, Code, Dispatcher, DispatcherConfig, Dispatchers, LocalDispatcher, Server, Status,
 };
 
-use crate::bed::{Bed, Closures, PanicsInDrop, call, raw, reply};
+use crate::bed::{Closures, PanicsInDrop, WitnessedServer, call, raw, reply};
 
 /// The call gets an internal error, and the next one on the same connection succeeds.
-fn check_that_one_call_fails(bed: &Bed, channel: &Channel, method: &'static str) {
+fn check_that_one_call_fails(bed: &WitnessedServer, channel: &Channel, method: &'static str) {
     assert_eq!(call(channel, method, b""), Err(Code::EINTERNAL), "{method}");
     assert_eq!(call(channel, "echo", b"next"), Ok(Bytes::from_static(b"next")), "after {method}");
     assert_eq!(channel.stats().connects, 1, "{method} cost the connection");
@@ -44,7 +44,7 @@ fn a_panic_in_a_handler_fails_only_its_call() {
                 panic!("at a later poll")
             })
         });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     for method in ["first", "second", "third", "panic"] {
         check_that_one_call_fails(&bed, &bed.channel, method);
     }
@@ -63,7 +63,7 @@ fn a_panic_in_the_destructor_of_a_handler_fails_no_other_call() {
             })))
         })
         .with("third", |_, _| Box::pin(PanicsInDrop(Box::pin(std::future::pending()))));
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     for method in ["first", "second"] {
         assert_eq!(call(&bed.channel, method, b"answered"), Ok(Bytes::from_static(b"answered")), "{method}");
     }
@@ -86,7 +86,7 @@ fn a_panic_on_the_runtime_of_the_handlers_fails_only_its_call() {
             panic!("on a worker of tokio")
         })
     });
-    let bed = Bed::new(Server::builder().service(service).handlers_on(runtime.handle().clone()));
+    let bed = WitnessedServer::new(Server::builder().service(service).handlers_on(runtime.handle().clone()));
     check_that_one_call_fails(&bed, &bed.channel, "first");
     bed.finish();
 }
@@ -107,7 +107,7 @@ impl ServerInterceptor for Nervous {
 
 #[test]
 fn a_panic_in_a_server_interceptor_fails_only_its_call() {
-    let bed = Bed::new(Server::builder().service(Closures::default()).interceptor(Nervous));
+    let bed = WitnessedServer::new(Server::builder().service(Closures::default()).interceptor(Nervous));
     for method in ["first", "second"] {
         check_that_one_call_fails(&bed, &bed.channel, method);
     }
@@ -122,7 +122,7 @@ fn a_panic_in_a_tower_layer_fails_only_its_call() {
             call
         })
     });
-    let bed = Bed::new(Server::builder().service(layered));
+    let bed = WitnessedServer::new(Server::builder().service(layered));
     check_that_one_call_fails(&bed, &bed.channel, "first");
     bed.finish();
 }
@@ -133,7 +133,7 @@ fn a_panic_in_the_authenticator_refuses_only_its_connection() {
         assert_ne!(credentials, b"odd", "the authenticator");
         Ok(())
     };
-    let bed = Bed::new(Server::builder().service(Closures::default()).authenticate(verify));
+    let bed = WitnessedServer::new(Server::builder().service(Closures::default()).authenticate(verify));
     let odd =
         Channel::builder(bed.server.address()).on(&bed.on.client).credentials(&b"odd"[..]).connect_lazy().unwrap();
     for _ in 0..2 {
@@ -167,7 +167,7 @@ fn a_panic_in_the_task_of_a_stream_is_an_error_for_the_peer() {
         let message = stream.next().await;
         panic!("the server's task, at {message:?}");
     });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let (mut doomed, mut other) = (open(&bed.channel), open(&bed.channel));
     let end = bed.channel.block_on(async {
         doomed.send(&b"message"[..]).await.unwrap();
@@ -194,7 +194,7 @@ fn a_stream_that_a_panicking_task_holds_outside_its_stack_is_an_error_for_the_pe
         // The stream is a field of the future, not a variable of the code that panics.
         poll_fn(move |_| -> Poll<()> { panic!("with {stream:?}") })
     });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let mut stream = open(&bed.channel);
     let end = bed.channel.block_on(stream.next());
     assert_eq!(end.map(|end| end.unwrap_err().code()), Some(Code::ECONNRESET));
@@ -216,7 +216,7 @@ fn a_panic_of_the_client_that_writes_a_stream_is_an_error_for_the_server() {
         };
         end.fetch_add(1, Ordering::SeqCst);
     });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let channel = bed.channel.clone();
     let writer = std::thread::spawn(move || {
         let mut stream = open(&channel);
@@ -231,7 +231,7 @@ fn a_panic_of_the_client_that_writes_a_stream_is_an_error_for_the_server() {
 
 #[test]
 fn a_panic_in_a_task_ends_only_that_task() {
-    let bed = Bed::new(Server::builder().service(Closures::default()));
+    let bed = WitnessedServer::new(Server::builder().service(Closures::default()));
     for dispatcher in [&bed.on.server, &bed.on.client] {
         dispatcher.spawn_task(|| async { panic!("at the first poll") });
         dispatcher.spawn_task(|| async {
@@ -268,7 +268,7 @@ fn a_panic_in_a_channels_hook_reaches_its_caller_and_the_channel_still_works() {
     let service = Closures::default().with("second", |context, _| {
         Box::pin(std::future::ready(Reply { result: Err(Code::EINTERNAL.into()), context }))
     });
-    let bed = Bed::new(Server::builder().service(service));
+    let bed = WitnessedServer::new(Server::builder().service(service));
     let mut retry = RetryPolicy::default();
     retry.on = RetryOn::When(Arc::new(|_| panic!("a retry policy")));
     let builder = Channel::builder(bed.server.address()).on(&bed.on.client);
@@ -298,7 +298,7 @@ impl Wake for Alarmed {
 
 #[test]
 fn a_panic_in_a_callers_waker_ends_at_most_its_connection() {
-    let bed = Bed::new(Server::builder().service(Closures::default()));
+    let bed = WitnessedServer::new(Server::builder().service(Closures::default()));
     assert_eq!(call(&bed.channel, "echo", b""), Ok(Bytes::new()));
     let waker = Arc::new(Alarmed(AtomicBool::new(false)));
     let mut asked = bed.channel.call(raw("echo", b""));

@@ -61,14 +61,14 @@ fn request(method: &str, attachment: usize, credentials: &[u8]) -> Frame {
 }
 
 /// A concurrent server, and a dispatcher for peers that speak its protocol by hand.
-struct Bed {
+struct ConcurrentServer {
     server: Server,
     on: Dispatcher,
     /// How many handlers have made a response of 2 MiB.
     downloads: Arc<AtomicUsize>,
 }
 
-impl Bed {
+impl ConcurrentServer {
     fn new(settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         let (downloads, block) = (Arc::<AtomicUsize>::default(), Bytes::from(vec![7; 2 * MIB]));
         let count = downloads.clone();
@@ -143,7 +143,7 @@ fn is_silent(main: &mut Connection) {
 
 #[test]
 fn a_token_works_once_and_cannot_be_guessed() {
-    let (bed, plain) = (Bed::new(|server| server), ConnectionConfig::default);
+    let (bed, plain) = (ConcurrentServer::new(|server| server), ConnectionConfig::default);
     let (mut main, offer) = bed.offered(plain());
     for bit in [0, 63, 127] {
         let mut guess = offer.token.clone();
@@ -172,7 +172,7 @@ fn a_stolen_token_is_useless_from_another_host_or_with_another_certificate() {
         let own = authority.issue(&[name]);
         Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap()
     };
-    let bed = Bed::new(|server| server.tls(tls("server").also_plain(true)));
+    let bed = ConcurrentServer::new(|server| server.tls(tls("server").also_plain(true)));
     let owner = ConnectionConfig::default().tls(tls("owner"));
     let (mut main, offer) = bed.offered(owner.clone());
     bed.is_refused(ConnectionConfig::default().tls(tls("thief")), &offer.token);
@@ -201,7 +201,7 @@ fn a_renewed_certificate_joins_only_if_it_has_a_name() {
         Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap()
     };
     let renewed = |has_names| ConnectionConfig::default().tls(tls(has_names));
-    let bed = Bed::new(|server| server.tls(tls(true)));
+    let bed = ConcurrentServer::new(|server| server.tls(tls(true)));
 
     let (_nameless, offer) = bed.offered(renewed(false));
     bed.is_refused(renewed(false), &offer.token);
@@ -213,7 +213,7 @@ fn a_renewed_certificate_joins_only_if_it_has_a_name() {
 
 #[test]
 fn a_client_gets_one_token_at_a_time_and_four_side_connections() {
-    let bed = Bed::new(|server| server);
+    let bed = ConcurrentServer::new(|server| server);
     let (mut main, mut offer) = bed.offered(ConnectionConfig::default());
     let beg = |main: &Connection| {
         for _ in 0..20 {
@@ -242,7 +242,7 @@ fn a_client_gets_one_token_at_a_time_and_four_side_connections() {
 
 #[test]
 fn a_client_that_is_not_let_in_gets_no_token() {
-    let bed = Bed::new(|server| server.authenticate(|_| Err::<(), _>(Status::unauthenticated("no"))));
+    let bed = ConcurrentServer::new(|server| server.authenticate(|_| Err::<(), _>(Status::unauthenticated("no"))));
     let mut main = bed.connect(ConnectionConfig::default());
     main.blocking_send(request("echo", MIB, b"wrong")).unwrap();
     assert!(next(&mut main).is_none() && main.blocking_recv().is_err());
@@ -250,7 +250,7 @@ fn a_client_that_is_not_let_in_gets_no_token() {
 
 #[test]
 fn side_connections_that_show_no_token_are_closed() {
-    let bed = Bed::new(|server| server);
+    let bed = ConcurrentServer::new(|server| server);
     let silent_after = |first: &[u8]| {
         let mut socket = TcpStream::connect(bed.server.address().host_port().unwrap().literal().unwrap()).unwrap();
         socket.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
@@ -266,7 +266,7 @@ fn side_connections_that_show_no_token_are_closed() {
 
 #[test]
 fn a_client_that_claims_lost_frames_loses_only_its_own_connection() {
-    let bed = Bed::new(|server| server);
+    let bed = ConcurrentServer::new(|server| server);
     let (mut main, offer) = bed.offered(ConnectionConfig::default());
     let side = bed.join(ConnectionConfig::default(), &offer.token);
     expect(&mut main, JOINED);
@@ -281,7 +281,7 @@ fn a_client_that_claims_lost_frames_loses_only_its_own_connection() {
 fn a_client_that_reads_nothing_gets_no_more_memory_through_a_side_connection() {
     const LIMIT: usize = 64 * MIB;
     let made = |has_side: bool| {
-        let bed = Bed::new(|server| server.max_running_bytes(LIMIT as u64));
+        let bed = ConcurrentServer::new(|server| server.max_running_bytes(LIMIT as u64));
         let unread = || ConnectionConfig::default().recv_window_bytes(1).recv_window_frames(4);
         let (mut main, offer) = bed.offered(unread());
         let side = has_side.then(|| bed.join(unread(), &offer.token));

@@ -58,12 +58,12 @@ const EVERYWHERE: [(&str, Wire); 8] = [
 ];
 
 /// A server with little memory.
-struct Bed {
+struct SmallServer {
     dispatcher: Dispatcher,
     server: Server,
 }
 
-impl Bed {
+impl SmallServer {
     fn new(scheme: &str, receive_quota: u64, connection: ConnectionConfig) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let pool = PoolConfig::default().receive_quota(receive_quota);
@@ -142,7 +142,7 @@ fn drip(mut sockets: Vec<Box<dyn Socket>>, stop: Receiver<()>) -> JoinHandle<()>
 }
 
 /// Each of the `clients` makes `calls` calls at once, with the largest attachments that are allowed.
-fn check_large_calls(bed: &Bed, clients: usize, calls: usize) {
+fn check_large_calls(bed: &SmallServer, clients: usize, calls: usize) {
     std::thread::scope(|scope| {
         for number in 0..clients {
             scope.spawn(move || {
@@ -177,7 +177,7 @@ fn impatient() -> ConnectionConfig {
 #[test]
 fn an_unfinished_frame_without_progress_ends_its_connection() {
     for (scheme, wire) in EVERYWHERE {
-        let bed = Bed::new(scheme, 64 << 20, impatient());
+        let bed = SmallServer::new(scheme, 64 << 20, impatient());
         let start = Instant::now();
         let mut half = bed.dial();
         half.write_all(b"PRPC\0\0\0\x40").unwrap();
@@ -201,7 +201,7 @@ fn an_unfinished_frame_without_progress_ends_its_connection() {
 
 #[test]
 fn a_slow_frame_is_served_as_long_as_it_progresses() {
-    let bed = Bed::new("tcp", 64 << 20, impatient().frame_timeout(Duration::from_secs(1)));
+    let bed = SmallServer::new("tcp", 64 << 20, impatient().frame_timeout(Duration::from_secs(1)));
     let mut slow = bed.announce(Wire::Call, 100_000);
     for _ in 0..50 {
         std::thread::sleep(Duration::from_millis(50));
@@ -221,7 +221,7 @@ fn patient() -> ConnectionConfig {
 #[test]
 fn slow_unfinished_bodies_let_large_bodies_in() {
     for (scheme, wire) in [("tcp", Wire::Call), ("auto", Wire::Native), ("unix", Wire::Stream)] {
-        let bed = Bed::new(scheme, 64 << 20, patient());
+        let bed = SmallServer::new(scheme, 64 << 20, patient());
         let liars = (0..48).map(|_| bed.announce(wire, LARGE)).collect();
         let (stop, stopped) = channel();
         let dripping = drip(liars, stopped);
@@ -236,7 +236,7 @@ fn slow_unfinished_bodies_let_large_bodies_in() {
 #[test]
 fn unfinished_heads_stay_within_the_quota_and_let_large_bodies_in() {
     // Unix sockets buffer little, so what was written is in the server's memory.
-    let bed = Bed::new("unix", 64 << 20, patient());
+    let bed = SmallServer::new("unix", 64 << 20, patient());
     let head = call(&vec![0; LARGE - (1 << 20)], 1 << 20);
     let Address::Unix(path) = bed.server.address() else { unreachable!("a unix address") };
     let mut liars: Vec<_> = (0..50).map(|_| UnixStream::connect(path).unwrap()).collect();
@@ -267,7 +267,7 @@ fn unfinished_heads_stay_within_the_quota_and_let_large_bodies_in() {
 
 #[test]
 fn honest_clients_that_need_more_than_the_quota_take_turns() {
-    let bed = Bed::new("tcp", 32 << 20, patient());
+    let bed = SmallServer::new("tcp", 32 << 20, patient());
     check_large_calls(&bed, 12, 2);
 }
 
@@ -276,7 +276,7 @@ const NARROW: &str = "UCRPC_HOSTILE_NARROW";
 
 /// A server with a limit of 64 descriptors. It prints its address, and ends with its standard input.
 fn serve_narrowly() {
-    let bed = Bed::new("tcp", 64 << 20, patient());
+    let bed = SmallServer::new("tcp", 64 << 20, patient());
     let limit = rustix::process::Rlimit { current: Some(64), maximum: Some(64) };
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).unwrap();
     println!("\n{}", bed.server.address());
@@ -317,7 +317,7 @@ fn newcomers_are_served_when_others_have_taken_all_descriptors() {
 /// If each of them counted as one of the eight handshakes for a second, the call would wait for more than half a minute.
 #[test]
 fn silent_clients_do_not_hold_up_a_listener() {
-    let bed = Bed::new("tcp", 64 << 20, ConnectionConfig::default());
+    let bed = SmallServer::new("tcp", 64 << 20, ConnectionConfig::default());
     let silent: Vec<_> = (0..300).map(|_| bed.dial()).collect();
     bed.client().echo(EchoRequest::default()).blocking().unwrap();
     drop(silent);
@@ -327,7 +327,7 @@ fn silent_clients_do_not_hold_up_a_listener() {
 fn clients_that_dial_early_and_call_late_are_served() {
     let check = |scheme: &str, connect_timeout| {
         let connect_timeout = Duration::from_millis(connect_timeout);
-        let bed = Bed::new(scheme, 64 << 20, ConnectionConfig::default().connect_timeout(connect_timeout));
+        let bed = SmallServer::new(scheme, 64 << 20, ConnectionConfig::default().connect_timeout(connect_timeout));
         let mut early: Vec<_> = (0..20).map(|_| bed.dial()).collect();
         std::thread::sleep(Duration::from_millis(1500));
         for client in &mut early {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use prost::Message;
 use testkit::{
     echo::{EchoClient, EchoRequest, EchoResponse, echo_server},
-    wait::within,
+    wait::Wait,
 };
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta, StreamSettings};
@@ -66,14 +66,14 @@ impl echo_server::Echo for Service {
     }
 }
 
-struct Bed {
+struct StreamServer {
     server: Server,
     made: Arc<AtomicUsize>,
     honest: EchoClient,
     peak_before: usize,
 }
 
-impl Bed {
+impl StreamServer {
     fn new() -> Self {
         let config = DispatcherConfig::default().pool(PoolConfig::default().receive_quota(QUOTA as u64));
         let (on, made) = (Dispatcher::spawn(config).unwrap(), Arc::<AtomicUsize>::default());
@@ -111,7 +111,8 @@ impl Bed {
         let port = self.server.address().host_port().unwrap().port;
         let mut sockets: Vec<_> = (0..CONNECTIONS).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
         sockets.iter_mut().for_each(|socket| socket.write_all(&requests).unwrap());
-        within(TIMEOUT, "all streams are open", || self.server.stats().running == (CONNECTIONS * STREAMS) as u64);
+        Wait::up_to(TIMEOUT)
+            .blocking("all streams are open", || self.server.stats().running == (CONNECTIONS * STREAMS) as u64);
         sockets
     }
 
@@ -122,7 +123,7 @@ impl Bed {
         println!("memory has grown by {} of {} MiB", grown / MIB, allowed / MIB);
         assert!(grown <= allowed);
         drop(sockets);
-        within(TIMEOUT, "all streams have ended", || self.server.stats().running == 0);
+        Wait::up_to(TIMEOUT).blocking("all streams have ended", || self.server.stats().running == 0);
         self.check_honest();
     }
 }
@@ -133,11 +134,11 @@ fn streams_that_the_peer_does_not_read_stay_within_the_limits() {
     if !is_alone() {
         return;
     }
-    let bed = Bed::new();
+    let bed = StreamServer::new();
     let sockets = bed.open("List");
     // The honest stream takes many turns of the server, in each of which a producer could be asked.
     let mut before = 0;
-    within(TIMEOUT, "the producers rest", || {
+    Wait::up_to(TIMEOUT).blocking("the producers rest", || {
         bed.check_honest();
         std::mem::replace(&mut before, bed.made.load(SeqCst)) == before
     });
@@ -164,7 +165,7 @@ fn streams_that_the_handlers_do_not_read_stay_within_the_quota() {
     if !is_alone() {
         return;
     }
-    let bed = Bed::new();
+    let bed = StreamServer::new();
     let mut sockets = bed.open("Join");
     let ways = [(32 << 10, 3, false), (1000, 48, false), (0, 192, false), (32 << 10, 3, true)];
     for (socket, (len, rounds, goes_on)) in sockets.iter_mut().zip(ways) {

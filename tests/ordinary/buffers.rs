@@ -3,17 +3,14 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use testkit::scale::scaled;
+use testkit::{scale::scaled, wait::until};
 use ucrpc::{Bytes, CallContext, Channel, Server, Status};
 
-use crate::{
-    case::{
-        CONCURRENT_SHM, Case, EchoRequest, EchoResponse, Over, Peer, SHM, TCP, cases,
-        echo_client::EchoClient,
-        echo_server::{Echo, EchoServer},
-        parent_line,
-    },
-    serving::until,
+use crate::case::{
+    CONCURRENT_SHM, Case, EchoRequest, EchoResponse, Over, Peer, SHM, TCP, cases,
+    echo_client::EchoClient,
+    echo_server::{Echo, EchoServer},
+    parent_line,
 };
 
 pub const CASES: &[Case] = cases![

@@ -17,6 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::join_all};
+use testkit::{scale::scaled, wait::until};
 use tokio::{runtime::Builder, sync::oneshot};
 use ucrpc::{
     CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, Streaming, raw::Place,
@@ -190,7 +191,7 @@ async fn a_message_in_turn_leaves_without_another_task(over: &'static Over) {
 
 /// With `UCRPC_LONG`, this is the soak of interactive streams.
 async fn messages_in_turn_and_in_bursts_keep_their_order(over: &'static Over) {
-    let messages = if std::env::var_os("UCRPC_LONG").is_some() { 200_000 } else { 1_500 };
+    let messages = scaled(1_500, 200_000);
     let server = serve(over);
     let client = connect(over, Channel::builder(server.address())).await;
     let talk = async |client: EchoClient, seed: u64, messages: u64| {
@@ -226,16 +227,12 @@ async fn a_thread_calls_the_server_of_each_channel_and_keeps_no_connection(over:
         assert_eq!(servers[at].stats().started, before + 1);
     }
     drop(clients);
-    let begun = Instant::now();
-    while dispatchers().iter().any(|dispatcher| dispatcher.stats().connections > 0) {
-        assert!(begun.elapsed() < LONG, "a connection outlives its channel");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    until("no connection outlives its channel", || dispatchers().iter().all(|on| on.stats().connections == 0)).await;
 }
 
 /// With `UCRPC_LONG`, this is the soak of the borrowed loop.
 async fn callers_of_all_kinds_get_their_own_answers(over: &'static Over) {
-    let seconds = if std::env::var_os("UCRPC_LONG").is_some() { 60 } else { 2 };
+    let seconds = scaled(2, 60);
     let server = serve(over);
     let clients = join_all([(); 3].map(|()| connect(over, Channel::builder(server.address())))).await;
     let end = Instant::now() + Duration::from_secs(seconds);

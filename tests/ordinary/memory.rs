@@ -1,11 +1,9 @@
 //! Programs that keep the data that they receive.
 
-use std::{
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use std::{sync::Mutex, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
+use testkit::wait::{Wait, holds};
 use ucrpc::{
     Bytes, CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming,
     raw::{call::MethodName, client::Call},
@@ -126,11 +124,14 @@ async fn a_store_keeps_more_than_the_quota_and_returns_the_memory(over: &Over) {
         assert!(client.echo(ask(GET, number)).await.unwrap().attachment() == &value(number, *len));
     }
     client.echo(ask(CLEAR, 0)).await.unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    while resident(&server) > before + total / 10 {
-        assert!(Instant::now() < deadline, "{} bytes instead of {before}", resident(&server));
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    Wait::up_to(TIMEOUT)
+        .every(Duration::from_millis(50))
+        .until("the server returns its memory", || {
+            holds(resident(&server) <= before + total / 10, || {
+                format!("{} bytes instead of {before}", resident(&server))
+            })
+        })
+        .await;
 }
 
 /// The store holds one value at a time, and each has a size class of its own. Over shared memory, they would stay in the client's

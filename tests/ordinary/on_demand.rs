@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use testkit::wait::until;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 use ucrpc::{
     Bytes, CallContext, Channel, Code, Dispatcher, DispatcherConfig, MemoryRegion, Server, ServerBuilder, Status,
@@ -24,7 +25,7 @@ use crate::{
         echo_server::{Echo, EchoServer},
     },
     registration::bed::{MIB, pattern},
-    serving::{LONG, until},
+    serving::LONG,
 };
 
 pub const CASES: &[Case] = cases![
@@ -117,14 +118,14 @@ impl Default for Setup {
     }
 }
 
-struct Scene {
+struct OnDemandPair {
     server: Server,
     state: Arc<State>,
     client: EchoClient,
     client_on: Dispatcher,
 }
 
-impl Scene {
+impl OnDemandPair {
     async fn new(over: &Over, setup: Setup) -> Self {
         let config = |quota| DispatcherConfig::default().pool(PoolConfig::default().receive_quota(quota as u64));
         let on = setup.quota.map(|quota| Dispatcher::spawn(config(quota)).unwrap());
@@ -167,7 +168,7 @@ impl Scene {
 
 /// These are more than the 48 rendezvous that a connection over UCX has in progress.
 async fn calls_pass_attachments_whose_handlers_await(over: &'static Over) {
-    let scene = Scene::new(over, Setup::default()).await;
+    let scene = OnDemandPair::new(over, Setup::default()).await;
     let calls: Vec<_> = (0..60).map(|seed| scene.echo(1, pattern(LEN, seed))).collect();
     scene.until_waiting(calls.len()).await;
     scene.open(0, [scene.echo(0, Bytes::new()), scene.echo(0, pattern(LEN, 99))]).await;
@@ -175,7 +176,7 @@ async fn calls_pass_attachments_whose_handlers_await(over: &'static Over) {
 }
 
 async fn calls_pass_an_attachment_whose_handler_computes(over: &'static Over) {
-    let scene = Scene::new(over, Setup::default()).await;
+    let scene = OnDemandPair::new(over, Setup::default()).await;
     let call = scene.echo(WITHOUT_AWAITING, pattern(LEN, 1));
     scene.until_waiting(1).await;
     scene.open(0, [scene.echo(0, Bytes::new())]).await;
@@ -183,7 +184,7 @@ async fn calls_pass_an_attachment_whose_handler_computes(over: &'static Over) {
 }
 
 async fn a_cancel_passes_the_attachment_of_its_call(over: &'static Over) {
-    let scene = Scene::new(over, Setup { quota: Some(64 * MIB), ..Setup::default() }).await;
+    let scene = OnDemandPair::new(over, Setup { quota: Some(64 * MIB), ..Setup::default() }).await;
     scene.open(0, [scene.echo(0, Bytes::new())]).await;
     let call = scene.echo(1, pattern(LEN, 1));
     scene.until_waiting(1).await;
@@ -193,13 +194,13 @@ async fn a_cancel_passes_the_attachment_of_its_call(over: &'static Over) {
 }
 
 async fn a_handler_that_asks_at_once_needs_no_memory_of_the_pool(over: &'static Over) {
-    let scene = Scene::new(over, Setup { quota: Some(64 * MIB), ..Setup::default() }).await;
+    let scene = OnDemandPair::new(over, Setup { quota: Some(64 * MIB), ..Setup::default() }).await;
     scene.open(0, (0..20).map(|seed| scene.echo(0, pattern(LEN, seed))).collect::<Vec<_>>()).await;
     assert_eq!(scene.state.saw_pool.load(SeqCst), 0);
 }
 
 async fn waiting_attachments_leave_a_part_of_the_quota_to_other_calls(over: &'static Over) {
-    let scene = Scene::new(over, Setup { quota: Some(4 * MIB), ..Setup::default() }).await;
+    let scene = OnDemandPair::new(over, Setup { quota: Some(4 * MIB), ..Setup::default() }).await;
     let calls: Vec<_> = (0..8).map(|seed| scene.echo(1, pattern(850_000, seed))).collect();
     // Three attachments are in the pool, and the connection waits at the fourth.
     scene.until_waiting(4).await;
@@ -212,17 +213,17 @@ async fn waiting_attachments_leave_a_part_of_the_quota_to_other_calls(over: &'st
 
 /// The responses hold the region and wait for credit, which arrives behind attachments whose handlers wait for the region.
 async fn attachments_above_the_quota_pass_through_a_small_region(over: &'static Over) {
-    let scene = Scene::new(over, Setup { quota: Some(16 * MIB), region: 40 * MIB, ..Setup::default() }).await;
+    let scene = OnDemandPair::new(over, Setup { quota: Some(16 * MIB), region: 40 * MIB, ..Setup::default() }).await;
     let sent = pattern(20 * MIB, 1);
     let results = join_all((0..8).map(|_| scene.echo(0, sent.clone()))).await;
     results.into_iter().for_each(|result| result.unwrap().unwrap());
 }
 
 /// `auto://` uses TCP here, with credit. Over shared memory, the attachment would stay in the client's buffer.
-async fn with_little_credit_and_quota(over: &'static Over) -> Scene {
+async fn with_little_credit_and_quota(over: &'static Over) -> OnDemandPair {
     let client = DispatcherConfig::default().shared_memory(false);
     let connection = ConnectionConfig::default().recv_window_frames(2);
-    Scene::new(over, Setup { quota: Some(MIB), client, connection, ..Setup::default() }).await
+    OnDemandPair::new(over, Setup { quota: Some(MIB), client, connection, ..Setup::default() }).await
 }
 
 async fn a_handler_that_asks_late_gets_an_attachment_that_holds_up_credit(over: &'static Over) {

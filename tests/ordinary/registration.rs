@@ -222,7 +222,7 @@ async fn a_single_registration_ends_with_its_transfer(over: &'static Over) {
     // Together, these exceed the budget for single buffers.
     for piece in heap.chunks(4 * MIB) {
         assert!(goes_by_rdma_read(&client, &heap.slice_ref(piece)).await, "a heap buffer is copied");
-        depot::wait_until("unpinned pages", || pinned() < before + piece.len()).await;
+        depot::PATIENTLY.until("unpinned pages", || pinned() < before + piece.len()).await;
     }
 }
 

@@ -8,7 +8,7 @@ mod stopping;
 mod streams;
 mod waiting;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
@@ -71,12 +71,4 @@ pub async fn connect(server: &Server) -> EchoClient {
 /// Stands for work on the CPU.
 fn work(ms: u32) {
     std::thread::sleep(Duration::from_millis(ms.into()));
-}
-
-pub async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !is_so() {
-        assert!(begun.elapsed() < LONG, "it does not happen that {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }

@@ -19,7 +19,7 @@ mod troubles;
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,7 +28,8 @@ use libtest_mimic::Trial;
 use testkit::{
     child,
     echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server},
-    wait::eventually,
+    relay::{Pass, Relay},
+    wait::{eventually, holds},
 };
 use ucrpc::cluster::Endpoint;
 use ucrpc::raw::client::{Call, RawCaller};
@@ -204,33 +205,15 @@ fn comes_to(channel: &Channel, names: &str) -> Duration {
 /// Waits until the channel has refused a list for this reason.
 #[track_caller]
 fn refuses(channel: &Channel, why: &str) {
-    let (start, error) = (Instant::now(), || channel.resolve_error().map(|error| error.to_string()));
-    while !error().is_some_and(|error| error.contains(why)) {
-        assert!(start.elapsed() < 20 * SECOND, "{:?} does not say {why:?}", error());
-        std::thread::sleep(MS);
-    }
+    let error = || channel.resolve_error().map(|error| error.to_string());
+    eventually(&format!("the error says {why:?}"), || holds(error().is_some_and(|error| error.contains(why)), error));
 }
 
 /// Passes each connection on to `target`. `see` gets all bytes before they go on.
 fn proxy(target: String, see: fn(&str)) -> SocketAddr {
-    let pass = move |mut from: TcpStream, mut to: TcpStream| {
-        let _ = to.set_nodelay(true);
-        let mut bytes = [0; 65_536];
-        while let Ok(len @ 1..) = from.read(&mut bytes) {
-            see(&String::from_utf8_lossy(&bytes[..len]));
-            let _ = to.write_all(&bytes[..len]);
-        }
-        to.shutdown(Shutdown::Write)
+    let show = move |bytes: &[u8]| {
+        see(&String::from_utf8_lossy(bytes));
+        Pass::All
     };
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    std::thread::spawn(move || {
-        for client in listener.incoming().map(Result::unwrap) {
-            let Ok(server) = TcpStream::connect(&target) else { continue };
-            for (from, to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
-                std::thread::spawn(move || pass(from, to));
-            }
-        }
-    });
-    address
+    Relay::start(target, move |link| link.forward_through(show, show)).detach().parse().unwrap()
 }

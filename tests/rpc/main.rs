@@ -18,7 +18,6 @@ mod identity;
 mod layered;
 mod limits;
 mod loans;
-mod proxy;
 mod raw;
 mod recorded;
 mod resilience;

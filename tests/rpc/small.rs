@@ -48,7 +48,7 @@ fn here(bed: &Bed, server: ServerBuilder, on: RetryOn, test: impl AsyncFnOnce(&S
     });
 }
 
-async fn until(is_so: impl Fn() -> bool) {
+async fn yield_until(is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < Duration::from_secs(20), "it does not happen");
@@ -77,9 +77,9 @@ fn small_calls_time_out_and_are_cancelled(bed: &Bed) {
     let (service, seen) = Service::new(Way::Inline);
     here(bed, Server::builder().service(EchoServer::new(service)), RetryOn::Never, async |server, client| {
         let call = client.echo(sleeping(600_000)).into_future();
-        until(|| server.stats().running == 1).await;
+        yield_until(|| server.stats().running == 1).await;
         drop(call);
-        until(|| Seen::get(&seen.dropped) == 1).await;
+        yield_until(|| Seen::get(&seen.dropped) == 1).await;
         assert_eq!(server.stats().cancelled, 1);
 
         let status = client.echo(sleeping(600_000)).timeout(Duration::from_millis(20)).await.unwrap_err();

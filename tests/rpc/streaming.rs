@@ -161,7 +161,7 @@ fn a_call_ends_when_the_runtime_that_sends_its_requests_does(bed: &Bed) {
     }
 }
 
-struct Scene {
+struct StreamPair {
     server: Server,
     channel: Channel,
     client: EchoClient,
@@ -173,17 +173,17 @@ struct Scene {
 fn scene(
     bed: &Bed,
     configure: impl FnOnce(ucrpc::raw::server::ServerBuilder) -> ucrpc::raw::server::ServerBuilder,
-) -> Scene {
+) -> StreamPair {
     let (made, producers) = (Arc::<AtomicUsize>::default(), Arc::new(()));
     let (joined, hear) = std::sync::mpsc::sync_channel(10);
     let lists = Lists { on: bed.server.clone(), made: made.clone(), producers: producers.clone(), joined };
     let server = bed.serve(configure(Server::builder().service(EchoServer::new(lists))));
     let channel = bed.channel(&server).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
-    Scene { server, channel, client, made, producers, joined: hear }
+    StreamPair { server, channel, client, made, producers, joined: hear }
 }
 
-impl Scene {
+impl StreamPair {
     fn list(&self, how: &'static str) -> Streaming<EchoResponse> {
         self.client.list(request(how.into())).blocking().unwrap()
     }

@@ -1,18 +1,18 @@
 //! Many calls over many connections, with random faults. Nothing is lost, and nothing leaks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use testkit::{
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
-    wait::eventually,
+    relay::Relay,
+    wait::{eventually, holds},
 };
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
 use ucrpc::{Channel, Code, Server};
 
 use crate::bed::{Bed, Case, cases};
-use crate::proxy::Proxy;
 use crate::unary::bytes_of;
 
 pub const CASES: &[Case] = cases![random_faults_lose_and_leak_nothing,];
@@ -77,8 +77,12 @@ fn run(bed: &Bed, cut: bool) {
     let (calls, connections, least) = scale();
     let (service, seen) = Service::new(Way::Local);
     let server = bed.serve(Server::builder().service(EchoServer::new(service)).max_concurrency(500));
-    let proxy = cut.then(|| Proxy::start(server.address(), least));
-    let address = proxy.as_ref().map_or(server.address(), Proxy::address);
+    let budgets = move |number| {
+        let mut rng = fastrand::Rng::with_seed(number as u64);
+        [(); 2].map(|()| rng.u64(least..5 * least))
+    };
+    let proxy = cut.then(|| Relay::cutting(server.address(), budgets));
+    let address = &proxy.as_ref().map_or(server.address().clone(), |proxy| proxy.address().parse().unwrap());
     let mut policy = RetryPolicy::default();
     policy.on = RetryOn::Never;
     let open = || -> Vec<Channel> {
@@ -134,22 +138,13 @@ fn fewest_descriptors() -> usize {
 }
 
 /// Waits until no connection is left.
-fn at_rest(bed: &Bed, server: &Server, proxy: Option<&Proxy>) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    loop {
+fn at_rest(bed: &Bed, server: &Server, proxy: Option<&Relay>) {
+    eventually("no connection is left", || {
         let open = [&bed.client, &bed.server].map(|dispatcher| dispatcher.stats().connections);
-        let (tasks, carried) = (server.stats().tasks, proxy.map_or(0, Proxy::carried));
-        if open == [0, 0] && tasks == 1 && carried == 0 {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "{open:?} connections are left, {tasks} tasks, {carried} in the proxy: {:#?} {:?}",
-            bed.server.stats(),
-            server.stats()
-        );
-        std::thread::sleep(Duration::from_millis(2));
-    }
+        let relayed = proxy.map_or(0, Relay::open);
+        let is_at_rest = open == [0, 0] && server.stats().tasks == 1 && relayed == 0;
+        holds(is_at_rest, || (open, relayed, bed.server.stats(), server.stats()))
+    });
 }
 
 /// Makes about this many calls. Returns how many.

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use testkit::{
     echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
+    relay::Relay,
     wait::{eventually, yield_once},
 };
 use ucrpc::raw::EndedCall;
@@ -14,7 +15,6 @@ use ucrpc::raw::client::{RawCaller, RetryOn, RetryPolicy};
 use ucrpc::{CallContext, Channel, Code, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::proxy::Proxy;
 use crate::unary::{bytes_of, request};
 
 pub const CASES: &[Case] = cases![a_message_above_the_limit_fails_the_call, one_setting_allows_longer_messages];
@@ -288,18 +288,18 @@ fn a_stream_that_breaks_anywhere_never_looks_whole(bed: &Bed) {
     let server = bed.serve(Server::builder().service(EchoServer::new(seen.clone())).interceptor(seen.clone()));
     let current = Arc::new(Mutex::new(Plan(first)));
     let planned = current.clone();
-    let proxy = Proxy::cutting(server.address(), move || planned.lock().unwrap().cut());
+    let proxy = Relay::cutting(server.address(), move |_| planned.lock().unwrap().cut());
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
     for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(testkit::scale::scaled(100, 300))).map(Plan) {
         let tell = Tell(plan);
         *current.lock().unwrap() = plan;
-        let channel = bed.channel_to(proxy.address()).retry(never.clone()).connect_lazy().unwrap();
+        let channel = bed.channel_to(&proxy.address().parse().unwrap()).retry(never.clone()).connect_lazy().unwrap();
         let call = [upload, download, converse][plan.pick(0, 3) as usize];
         call(&EchoClient::new(channel), plan, &seen);
         drop(tell);
     }
-    eventually("nothing runs", || server.stats().running == 0 && proxy.carried() == 0);
+    eventually("nothing runs", || server.stats().running == 0 && proxy.open() == 0);
     for (plan, served) in &*seen.0.lock().unwrap() {
         let _tell = Tell(*plan);
         served.read.iter().for_each(|read| read.check(*plan));

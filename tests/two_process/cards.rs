@@ -6,7 +6,7 @@ use libtest_mimic::Trial;
 
 use crate::{
     Outcome,
-    process::{Env, Line, Peer, SOON, now_us},
+    process::{Env, Line, Peer, SOON, now_us, soon},
     verbs::{ON_RXE0, SERVER, SLACK, UNWATCHED, on_own, run, scopeguard},
 };
 
@@ -30,11 +30,9 @@ fn start(name: &'static str, env: Env<'_>) -> Peer {
 }
 
 fn wait_for_state(device: &str, state: &str) {
-    let (file, deadline) = (format!("/sys/class/infiniband/{device}/ports/1/state"), Instant::now() + *SOON);
-    while !std::fs::read_to_string(&file).is_ok_and(|text| text.contains(state)) {
-        assert!(Instant::now() < deadline, "{device} does not become {state}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    let file = format!("/sys/class/infiniband/{device}/ports/1/state");
+    let has_state = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains(state));
+    soon().blocking(&format!("{device} becomes {state}"), has_state);
 }
 
 /// Takes the link between `rxe0` and `rxe1` down until the result is dropped.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
-use testkit::scale::scaled;
+use testkit::{scale::scaled, wait::Wait};
 
 use crate::{
     Outcome,
@@ -69,11 +69,9 @@ fn after_a_rest(scheme: &str) -> Outcome {
     let mut client = Peer::start_in(Some(&net.host(Host::B)), "client", &[NO_UCX]);
     client.say(&format!("calls {address} check=lost-after-rest {PATIENT}"));
     let mut wait_for = |count: &str, value: u64| {
-        let began = Instant::now();
-        while server.ask("served", "served").number(count) != value {
-            assert!(began.elapsed() < Duration::from_secs(60), "{count} never became {value}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        Wait::up_to(Duration::from_secs(60))
+            .every(Duration::from_millis(20))
+            .blocking(&format!("{count} is {value}"), || server.ask("served", "served").number(count) == value);
     };
     wait_for("started", 2);
     set(&net, Cut::Silent, true);

@@ -3,12 +3,15 @@
 //! The released build must get along with them, too, as far as it can.
 
 use std::{
-    io::{Read, Write},
-    net::{Shutdown, SocketAddr, TcpListener, TcpStream},
+    io::Write,
+    net::{Shutdown, SocketAddr},
 };
 
 use libtest_mimic::Trial;
-use testkit::raw::{Raw, hello as greeting};
+use testkit::{
+    raw::{Raw, hello as greeting},
+    relay::Relay,
+};
 use ucrpc::transport::proto::{
     hello::{self, Message, Reject, Want},
     negotiate::RejectCode,
@@ -18,7 +21,7 @@ use crate::{
     Outcome,
     negotiation::NO_UCX,
     process::{Env, PROGRAM, Peer},
-    relay::Relay,
+    relay::HandshakeRelay,
     released::RELEASED,
 };
 
@@ -47,7 +50,7 @@ fn more(env: Env<'_>, _: bool) -> Outcome {
     for (env, over) in [(env, "tcp"), (&with_ucx, "ucx (tcp")] {
         let (mut server, mut client) = (Peer::start("server", env), Peer::start("client", env));
         let address = server.listen("auto://127.0.0.1:0 mode=echo");
-        let relay = Relay::start_later(port(&address));
+        let relay = HandshakeRelay::start_later(port(&address));
         let opened = client.connect(&format!("auto://{} mode=ping", relay.address()));
         assert!(opened.get("transport").starts_with(over), "{opened:?}");
         while client.expect("echoed").number("count") < 5 {}
@@ -103,30 +106,17 @@ fn another_server(env: Env<'_>, released: bool) -> Outcome {
 }
 
 /// Relays to `server` what does not begin with a hello, and rejects the rest as a server of version 2 would.
-fn refuse_hellos(server: SocketAddr) -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
-    let address = listener.local_addr().expect("bound");
-    std::thread::spawn(move || {
-        for mut client in listener.incoming().map_while(Result::ok) {
-            std::thread::spawn(move || {
-                let mut first = [0; 4];
-                client.read_exact(&mut first).expect("a client speaks first");
-                if first == hello::MAGIC {
-                    let text = "peer speaks version 1 of the hello, this side speaks 2".to_owned();
-                    let reject = Message::Reject(Reject { code: RejectCode::Hello.to_wire(), text });
-                    let _ = client.write_all(&hello::encode(&reject));
-                    let _ = client.shutdown(Shutdown::Write);
-                    let _ = std::io::copy(&mut client, &mut std::io::sink());
-                    return;
-                }
-                let mut server = TcpStream::connect(server).expect("the server listens");
-                server.write_all(&first).expect("the server reads");
-                let (mut back, mut to) = (server.try_clone().expect("a socket"), client.try_clone().expect("a socket"));
-                std::thread::spawn(move || std::io::copy(&mut back, &mut to));
-                let _ = std::io::copy(&mut client, &mut server);
-                let _ = server.shutdown(Shutdown::Write);
-            });
+fn refuse_hellos(server: SocketAddr) -> String {
+    let relay = Relay::start(server, |mut link| {
+        if link.magic() != Some(hello::MAGIC) {
+            return link.forward();
         }
+
+        let text = "peer speaks version 1 of the hello, this side speaks 2".to_owned();
+        let reject = Message::Reject(Reject { code: RejectCode::Hello.to_wire(), text });
+        let _ = link.client.write_all(&hello::encode(&reject));
+        let _ = link.client.shutdown(Shutdown::Write);
+        let _ = std::io::copy(&mut link.client, &mut std::io::sink());
     });
-    address
+    relay.detach()
 }

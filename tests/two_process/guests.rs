@@ -9,7 +9,7 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-use testkit::counters::Counters;
+use testkit::{counters::Counters, process::Process};
 
 use crate::{
     Outcome, far,
@@ -84,28 +84,18 @@ fn tool() -> String {
     me.with_file_name("ucrpc").to_str().expect("a path of the tests").to_owned()
 }
 
-/// A program of the other guest that ends with this.
-struct Program(std::process::Child);
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The guests have different home directories, so they need a key in common.
 const OPEN: (&str, &str) = ("UCRPC_TRUST", "10.77.0.0/16");
 
 /// Starts `ucrpc perf server` on the other guest.
-fn perf_server(env: Env<'_>) -> (Program, String) {
+fn perf_server(env: Env<'_>) -> (Process, String) {
     let listen = format!("auto://{SERVER}:0");
     let mut command = far::command(&[&tool(), "perf", "server", "--listen", &listen]);
     let mut child =
         command.envs(env.iter().copied()).stdout(Stdio::piped()).stdin(Stdio::piped()).spawn().expect("own path");
     let mut line = String::new();
     let mut out = BufReader::new(child.stdout.take().expect("piped"));
-    let program = Program(child);
+    let program = Process::from(child);
     out.read_line(&mut line).expect("its first line");
     let address =
         line.trim().strip_prefix("listening ").unwrap_or_else(|| panic!("the server says {line:?}")).to_owned();

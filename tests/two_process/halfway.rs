@@ -9,7 +9,7 @@ use crate::{
     Outcome,
     death::{BACKENDS, Backend, PATIENT},
     needs,
-    process::{Env, Line, Peer, SOON, now_us},
+    process::{Env, Line, Peer, now_us, soon},
     table,
 };
 
@@ -161,11 +161,7 @@ impl Mixed {
         let (id, at_victim) = pair.connect(&mut self.here, &mut victim);
         victim.say(&format!("perish {at_victim}"));
         self.here.expect_of("ended", &id);
-        let deadline = now_us() + SOON.as_micros() as u64;
-        while self.here.stat("ucx_blocked_workers") < nth {
-            assert!(now_us() < deadline, "the worker is not given up");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        soon().blocking("the worker is given up", || self.here.stat("ucx_blocked_workers") >= nth);
     }
 
     /// Bodies still travel in both directions.

@@ -27,14 +27,14 @@ pub(crate) fn trials() -> Vec<Trial> {
 }
 
 /// A server that is attacked, and a client that must not notice.
-struct Bed {
+struct WitnessedPeer {
     server: Peer,
     witness: Peer,
     witness_id: String,
     address: String,
 }
 
-impl Bed {
+impl WitnessedPeer {
     /// The witness and its connection are of the kind that `env` and `scheme` say.
     fn new(env: Env<'_>, scheme: &str, listen: &str) -> Self {
         let mut server = Peer::start("server", env);

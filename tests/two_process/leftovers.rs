@@ -1,15 +1,14 @@
 //! Peers on the same host are killed, one after the other, while they share memory. The survivor must keep nothing of
 //! them.
 
-use std::time::{Duration, Instant};
-
 use libtest_mimic::Trial;
+use testkit::wait::holds;
 
 use crate::{
     Outcome,
     death::{Backend, Pair, Victim},
     negotiation::NO_UCX,
-    process::{Peer, SHARED_MEMORY, SOON},
+    process::{Peer, SHARED_MEMORY, soon},
 };
 
 /// `auto://` uses no files that could be left.
@@ -30,19 +29,11 @@ fn kill_many(victim: Victim) -> Outcome {
         let since = pair.kill(victim);
         pair.check_survivor(victim, "kill -9", since);
         // The application may drop its last frames a moment after the connection.
-        let deadline = Instant::now() + *SOON;
-        loop {
+        soon().blocking(&format!("nothing is left of {} deaths", kill + 1), || {
             let (descriptors, mapped) = holdings(pair.survivor(victim));
-            if mapped == 0 && descriptors <= *first.get_or_insert(descriptors) {
-                break;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{mapped} mappings and {descriptors} descriptors after {} deaths, {first:?} after the first",
-                kill + 1
-            );
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            let is_clean = mapped == 0 && descriptors <= *first.get_or_insert(descriptors);
+            holds(is_clean, || format!("{mapped} mappings and {descriptors} descriptors, {first:?} after the first"))
+        });
         pair.revive(victim);
     }
 

@@ -8,7 +8,7 @@ use crate::{
     needs::{self, WHEELS, wheel},
     netns::{Host, Net},
     process::{Env, Line, Peer, TRUST},
-    relay::{self, Relay},
+    relay::{self, HandshakeRelay},
 };
 
 /// UCX is not even looked for.
@@ -315,7 +315,7 @@ fn proof_goes_astray() -> Outcome {
             accept.generation ^= 0x4000_0000;
         }
     };
-    let relay = Relay::start(port, relay::honest, stale);
+    let relay = HandshakeRelay::start(port, relay::honest, stale);
     let mut client = Peer::start("client", &[TCP]);
     let opened = client.connect(&format!("auto://{} prove_timeout_ms=500", relay.address()));
     assert_eq!((opened.get("transport"), opened.get("reason")), ("tcp", "ProofTimedOut"), "{opened:?}");

@@ -5,7 +5,7 @@ use std::{
     fmt::Write as _,
     io::{BufRead, BufReader, Write},
     path::PathBuf,
-    process::{Child, ChildStdin, Command, Stdio},
+    process::{ChildStdin, Command, Stdio},
     sync::{
         Arc, LazyLock, Mutex,
         mpsc::{Receiver, RecvTimeoutError, channel},
@@ -13,7 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use testkit::{process::Process, wait::Wait};
 use ucrpc::transport::ClusterKey;
 
 use crate::far;
@@ -42,6 +43,11 @@ pub(crate) const LATER_USER: &str = "UCRPC_TEST_LATER_USER";
 /// How long anything may take that should be quick, on a machine that is busy.
 pub(crate) static SOON: LazyLock<Duration> =
     LazyLock::new(|| Duration::from_secs(if std::env::var_os("UCRPC_TEST_RDMA").is_some() { 90 } else { 20 }));
+
+/// Waits up to [`SOON`], with pauses that suit a question to a peer.
+pub(crate) fn soon() -> Wait {
+    Wait::up_to(*SOON).every(Duration::from_millis(20))
+}
 
 /// Environment of a peer.
 pub(crate) type Env<'a> = &'a [(&'a str, &'a str)];
@@ -90,7 +96,7 @@ impl Line {
 /// A running peer. Dropping it kills it.
 pub(crate) struct Peer {
     name: &'static str,
-    child: Child,
+    child: Process,
     stdin: Option<ChildStdin>,
     lines: Receiver<Line>,
     unread: VecDeque<Line>,
@@ -137,7 +143,7 @@ impl Peer {
         command.env_remove("RUST_BACKTRACE");
         command.env(ROLE, name).envs(env.iter().copied());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("start a peer");
+        let mut child = Process::spawn(&mut command);
         let log = Arc::new(Mutex::new(String::new()));
         let (tell, lines) = channel();
         let (stdout, stderr) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
@@ -222,9 +228,7 @@ impl Peer {
                 Err(RecvTimeoutError::Timeout) => self.fail(&format!("neither said {name:?} nor died")),
                 Err(RecvTimeoutError::Disconnected) => {
                     let status = self.child.wait();
-                    // Its last words may still be on their way.
-                    std::thread::sleep(Duration::from_millis(200));
-                    return Err(format!("{status:?}: {}", self.log()));
+                    return Err(format!("{status:?}: {}", self.final_log()));
                 }
             }
         }
@@ -247,14 +251,17 @@ impl Peer {
         self.log.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
-    /// The log, after a pause in which its last lines can arrive.
-    fn final_log(&self) -> String {
-        std::thread::sleep(Duration::from_millis(100));
+    /// The log, with the last words of a peer that has ended.
+    fn final_log(&mut self) -> String {
+        if self.child.try_wait().expect("a child").is_some() {
+            // The threads that read its output end with its pipes.
+            soon().blocking("the output of a peer ends", || Arc::strong_count(&self.log) == 1);
+        }
         self.log()
     }
 
     #[track_caller]
-    fn fail(&self, text: &str) -> ! {
+    fn fail(&mut self, text: &str) -> ! {
         let log = self.final_log();
         let assertion = log.lines().find(|line| line.contains("Assertion")).unwrap_or_default();
         // What it said follows when it is dropped.
@@ -266,42 +273,24 @@ impl Peer {
         self.child.id()
     }
 
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("signal");
-    }
-
     /// `kill -9`. It stays a zombie until it is dropped, as under a parent that does not wait.
     pub(crate) fn kill(&self) -> u64 {
         let at = now_us();
-        self.signal(Signal::KILL);
+        self.child.signal(Signal::KILL);
         at
     }
 
     /// SIGSTOP; returns when every thread stands still.
     pub(crate) fn stop(&self) -> u64 {
         let at = now_us();
-        self.signal(Signal::STOP);
-        let deadline = Instant::now() + *SOON;
-        while !self.stands_still() {
-            assert!(Instant::now() < deadline, "a process does not stop");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        self.child.pause();
         at
-    }
-
-    fn stands_still(&self) -> bool {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("proc");
-        threads.flatten().all(|thread| {
-            let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-            // The state follows the name, which is in parentheses.
-            stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
-        })
     }
 
     /// SIGCONT.
     pub(crate) fn go_on(&self) -> u64 {
         let at = now_us();
-        self.signal(Signal::CONT);
+        self.child.resume();
         at
     }
 
@@ -345,15 +334,9 @@ impl Peer {
     /// The same, but it may fail with this text in its log.
     pub(crate) fn quit_excusing(mut self, excuse: Option<&str>) {
         self.say("quit");
-        let deadline = Instant::now() + *SOON;
-        loop {
-            match self.child.try_wait().expect("wait") {
-                Some(status) if status.success() => return,
-                Some(_) if excuse.is_some_and(|text| self.final_log().contains(text)) => return,
-                Some(status) => self.fail(&format!("ended badly: {status}")),
-                None if Instant::now() > deadline => self.fail("does not end"),
-                None => std::thread::sleep(Duration::from_millis(5)),
-            }
+        let status = self.child.wait_up_to(*SOON);
+        if !status.success() && !excuse.is_some_and(|text| self.final_log().contains(text)) {
+            self.fail(&format!("ended badly: {status}"));
         }
     }
 }
@@ -363,7 +346,5 @@ impl Drop for Peer {
         if std::thread::panicking() {
             eprintln!("{} was asked and said:\n{}", self.name, self.log());
         }
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

@@ -35,12 +35,12 @@ pub(crate) fn later(mut message: Vec<u8>) -> Vec<u8> {
 pub(crate) fn honest(_: &mut Message) {}
 
 /// A running relay. It stops with the process.
-pub(crate) struct Relay {
+pub(crate) struct HandshakeRelay {
     address: SocketAddr,
     responses: Arc<Mutex<Vec<Response>>>,
 }
 
-impl Relay {
+impl HandshakeRelay {
     /// Relays to `server`, and changes the messages of each side.
     pub(crate) fn start(server: SocketAddr, from_client: Edit, from_server: Edit) -> Self {
         Self::start_as(server, from_client, from_server, |bytes| bytes)

@@ -6,7 +6,7 @@
 
 use std::{
     sync::atomic::{AtomicU32, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use libtest_mimic::Trial;
@@ -14,7 +14,7 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome, needs,
     negotiation::NO_UCX,
-    process::{Env, Line, Peer, SHARED_MEMORY, SOON},
+    process::{Env, Line, Peer, SHARED_MEMORY, SOON, soon},
 };
 
 /// The transport of a connection, and the places of its two ends.
@@ -207,16 +207,11 @@ fn calls(path: &Path) -> Outcome {
     assert_eq!(called.get("ok"), "true", "{called:?}\n{}", client.log());
     // Two calls were cancelled: one was dropped, and one timed out.
     let dropped = before.number("dropped") + 2;
-    let deadline = Instant::now() + *SOON;
-    loop {
+    let served = soon().blocking("the handlers of calls that were given up end", || {
         let served = server.ask("served", "served");
-        if served.number("running") == 0 && served.number("dropped") == dropped {
-            assert_eq!(served.number("started"), served.number("ended") + dropped, "{served:?}");
-            break;
-        }
-        assert!(Instant::now() < deadline, "handlers of calls that were given up go on: {served:?}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+        if served.number("running") == 0 && served.number("dropped") == dropped { Ok(served) } else { Err(served) }
+    });
+    assert_eq!(served.number("started"), served.number("ended") + dropped, "{served:?}");
     server.ask("unserve", "unserved");
     rest(client, server);
     Ok(())

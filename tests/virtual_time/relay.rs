@@ -12,13 +12,13 @@ use crate::clock;
 /// The longest time that a packet takes.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(3);
 
-pub(crate) struct Relay {
+pub(crate) struct SimulatedRelay {
     listener: UnixListener,
     server: String,
     flows: Vec<Flow>,
 }
 
-impl Relay {
+impl SimulatedRelay {
     pub(crate) fn new(path: &str, server: &str) -> Self {
         let listener = UnixListener::bind(path).unwrap();
         listener.set_nonblocking(true).unwrap();

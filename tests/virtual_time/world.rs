@@ -10,7 +10,7 @@ use ucrpc::transport::spawn_local;
 use ucrpc::{Channel, ChannelBuilder, Dispatcher, DispatcherConfig, LocalDispatcher, Server, ServerBuilder};
 
 use crate::clock;
-use crate::relay::Relay;
+use crate::relay::SimulatedRelay;
 use crate::service::{EchoClient, EchoServer, Handler, Log, Pace};
 
 /// The time that one turn of all nodes takes.
@@ -30,7 +30,7 @@ pub(crate) enum Network {
 /// A server's process.
 pub(crate) struct Node {
     pub(crate) server: Option<Server>,
-    pub(crate) relay: Option<Relay>,
+    pub(crate) relay: Option<SimulatedRelay>,
     /// Its loop gets no turn before this time.
     pub(crate) paused_until: Duration,
     /// Where clients connect.
@@ -77,7 +77,7 @@ impl World {
         let mut relay = None;
         if self.network == Network::Relayed {
             address += "-relay";
-            relay = Some(Relay::new(&format!("{socket}-relay"), &socket));
+            relay = Some(SimulatedRelay::new(&format!("{socket}-relay"), &socket));
         }
 
         let local = dispatcher();

@@ -1,5 +1,7 @@
 //! Handles keep their promises, whatever happens to their dispatchers.
 
+mod util;
+
 use std::{
     future::Future,
     net::TcpListener,
@@ -14,6 +16,8 @@ use ucrpc_transport::{
     Address, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ErrorKind, Frame, ListenConfig,
     LocalDispatcher, Placement, WaitPolicy,
 };
+
+use self::util::wait::{Wait, eventually};
 
 fn dispatcher_config() -> DispatcherConfig {
     DispatcherConfig::default().ucx(false)
@@ -146,16 +150,10 @@ fn handshakes_are_counted() {
     let listener = server.listen(&address, ListenConfig::default()).expect("listen");
     let text = listener.local_address().to_string();
     let silent = std::net::TcpStream::connect(text.trim_start_matches("tcp://")).expect("connect");
-    let reaches = |count| {
-        let deadline = Instant::now() + Duration::from_secs(3);
-        while server.stats().handshakes != count && Instant::now() < deadline {
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        server.stats().handshakes == count
-    };
-    assert!(reaches(1), "a silent client is a handshake");
+    let soon = Wait::up_to(Duration::from_secs(3));
+    soon.blocking("a silent client is a handshake", || server.stats().handshakes == 1);
     drop(silent);
-    assert!(reaches(0), "and is none when it is gone");
+    soon.blocking("it is none when it is gone", || server.stats().handshakes == 0);
     server.shutdown();
 }
 
@@ -174,21 +172,13 @@ fn returned_memory_does_not_count_as_a_lost_wake_up() {
     // When only the detector has ended two sleeps, the dispatcher has no work left.
     let rests = || server.stats().detector_timeouts;
     let before = rests();
-    until("a rest", || rests() >= before + 2);
+    eventually("a rest", || rests() >= before + 2);
     assert_eq!(server.stats().ucx_held, 1, "this test needs a message in UCX's own memory");
     drop(frame);
-    until("the return", || server.stats().ucx_held == 0);
+    eventually("the return", || server.stats().ucx_held == 0);
     assert_eq!(server.stats().wake_detector_hits, 0);
     sending.abort();
     receiving.abort();
     client.shutdown();
     server.shutdown();
-}
-
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !done() {
-        assert!(Instant::now() < deadline, "{what} did not happen");
-        std::thread::sleep(Duration::from_millis(2));
-    }
 }

@@ -1,5 +1,7 @@
 //! Peers that violate the protocol. The tests write the protocol's bytes themselves.
 
+mod util;
+
 use std::{
     io::{Read, Write},
     net::{TcpListener, TcpStream},
@@ -17,6 +19,8 @@ use ucrpc_transport::{
         hello::{self, Accept, ClientHello, Decoded, Message, Transport},
     },
 };
+
+use self::util::wait::eventually;
 
 fn dispatcher() -> Dispatcher {
     Dispatcher::spawn(DispatcherConfig::default().ucx(false)).expect("dispatcher")
@@ -67,14 +71,6 @@ fn control_frame(hello: &ClientHello, kind: Kind, payload: &[u8]) -> Vec<u8> {
     [&encode_prefix(len, payload.len() as u64), &header[..len], payload].concat()
 }
 
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !done() {
-        assert!(Instant::now() < deadline, "{what} did not happen");
-        std::thread::sleep(Duration::from_millis(2));
-    }
-}
-
 #[test]
 fn a_frame_is_done_when_the_kernel_has_it_and_not_when_control_frames_are() {
     let dispatcher = dispatcher();
@@ -88,12 +84,14 @@ fn a_frame_is_done_when_the_kernel_has_it_and_not_when_control_frames_are() {
     // This exceeds every socket buffer, so it cannot be sent while nobody reads.
     let len = 64 << 20;
     let sent = connection.send_tracked(Frame::new(&b"head"[..], vec![1_u8; len])).expect("send");
-    until("the first write", || connection.stats().frames_sent == 1 && stream.peek(&mut [0; 8]).is_ok_and(|n| n > 0));
+    eventually("the first write", || {
+        connection.stats().frames_sent == 1 && stream.peek(&mut [0; 8]).is_ok_and(|n| n > 0)
+    });
     let mut sent = pin!(sent);
     let mut cx = Context::from_waker(Waker::noop());
     assert!(matches!(sent.as_mut().poll(&mut cx), Poll::Pending), "it is done, they say, and it is not");
     std::io::copy(&mut stream.take(len as u64), &mut std::io::sink()).expect("read");
-    until("the end of the frame", || matches!(sent.as_mut().poll(&mut cx), Poll::Ready(Ok(()))));
+    eventually("the end of the frame", || matches!(sent.as_mut().poll(&mut cx), Poll::Ready(Ok(()))));
     connection.abort();
     dispatcher.shutdown();
 }
@@ -117,7 +115,7 @@ fn a_peer_that_asks_and_never_listens_is_cut_off() {
         sent
     });
     assert!(!flooded, "all of it was answered into memory");
-    until("the end", || connection.error().is_some());
+    eventually("the end", || connection.error().is_some());
     assert_eq!(connection.error().map(|e| e.kind()), Some(ErrorKind::Limit), "{:?}", connection.error());
     dispatcher.shutdown();
 }
@@ -148,15 +146,15 @@ fn nothing_is_received_after_the_end() {
     let mut connection = dispatcher.connect(&address, config).blocking().expect("connect");
     let (mut stream, _) = listener.accept().expect("accept");
     stream.write_all(b"12345678").expect("write");
-    until("the frame", || connection.stats().frames_received == 1);
+    eventually("the frame", || connection.stats().frames_received == 1);
     let waker = std::task::Waker::noop();
     let sender = connection.sender();
     let mut closing = pin!(sender.close());
-    until("the close", || closing.as_mut().poll(&mut Context::from_waker(waker)).is_ready());
+    eventually("the close", || closing.as_mut().poll(&mut Context::from_waker(waker)).is_ready());
     assert_eq!(stream.read(&mut [0; 8]).expect("the client's end"), 0);
     stream.write_all(b"too late").expect("write");
     drop(stream);
-    until("the socket's end", || dispatcher.stats().connections == 0);
+    eventually("the socket's end", || dispatcher.stats().connections == 0);
     assert_eq!(connection.try_recv().expect("came before the end").expect("a frame").head, "12345678");
     for _ in 0..3 {
         assert_eq!(connection.try_recv().expect_err("after the end").kind(), ErrorKind::Closed);

@@ -1,5 +1,7 @@
 //! Dropped sleeps leave no timers, and all others end with their dispatcher.
 
+mod util;
+
 use std::{
     future::Future,
     pin::pin,
@@ -8,6 +10,8 @@ use std::{
 };
 
 use ucrpc_transport::{Dispatcher, DispatcherConfig, LocalDispatcher, Sleep};
+
+use self::util::wait::{eventually, holds};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -18,11 +22,8 @@ fn polled(dispatcher: &Dispatcher, after: Duration) -> std::pin::Pin<Box<Sleep>>
 }
 
 fn until_timers_are(dispatcher: &Dispatcher, count: u64) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while dispatcher.stats().timers != count {
-        assert!(Instant::now() < deadline, "{} timers, not {count}", dispatcher.stats().timers);
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    let timers = || dispatcher.stats().timers;
+    eventually(&format!("there are {count} timers"), || holds(timers() == count, timers));
 }
 
 #[test]

@@ -3,18 +3,22 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    io::{BufRead, BufReader, Read},
     process::{Child, Command, Output, Stdio},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
+use testkit::{
+    process::Process,
+    relay::{Pass, Relay},
+    wait::Wait,
+};
 
 /// The program, without variables that choose a transport.
 pub(crate) fn ucrpc(args: &[&str]) -> Command {
@@ -29,55 +33,31 @@ pub(crate) fn ucrpc_at(path: &str, args: &[&str]) -> Command {
 }
 
 /// Passes connections on to a `tcp://` server, and shows when its clients are sending.
-pub(crate) struct Relay {
+pub(crate) struct CountingRelay {
     pub(crate) address: String,
     /// The bytes from clients.
     sent: Arc<AtomicUsize>,
 }
 
-impl Relay {
+impl CountingRelay {
     pub(crate) fn to(server: &Server) -> Self {
-        let server = server.address.strip_prefix("tcp://").expect("a tcp:// address").to_owned();
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let (address, sent) =
-            (format!("tcp://{}", listener.local_addr().expect("an address")), Arc::<AtomicUsize>::default());
+        let sent = Arc::<AtomicUsize>::default();
         let counted = sent.clone();
-        std::thread::spawn(move || {
-            for client in listener.incoming().flatten() {
-                // The test may have killed the server.
-                if let Ok(behind) = TcpStream::connect(&server) {
-                    join(client, behind, &counted);
-                }
-            }
+        let relay = Relay::start(&server.address, move |link| {
+            let count = |bytes: &[u8]| {
+                counted.fetch_add(bytes.len(), Ordering::Relaxed);
+                Pass::All
+            };
+            link.forward_through(count, |_| Pass::All);
         });
-        Self { address, sent }
+        Self { address: relay.detach(), sent }
     }
 
     /// Waits until clients have sent some dozens of requests more, which is far more than a client sends before it measures.
     pub(crate) fn wait_for_requests(&self) {
-        let (enough, begun) = (self.sent.load(Ordering::Relaxed) + 5000, Instant::now());
-        while self.sent.load(Ordering::Relaxed) < enough {
-            assert!(begun.elapsed() < Duration::from_secs(60), "no client sends requests");
-            std::thread::sleep(Duration::from_millis(1));
-        }
-    }
-}
-
-/// Copies in both directions, and counts the bytes from the client.
-fn join(client: TcpStream, server: TcpStream, sent: &Arc<AtomicUsize>) {
-    for (from, to, count) in [(&client, &server, sent.clone()), (&server, &client, Arc::default())] {
-        let [mut from, mut to] = [from, to].map(|socket| socket.try_clone().expect("a socket"));
-        let _ = to.set_nodelay(true);
-        std::thread::spawn(move || {
-            let mut bytes = [0; 65_536];
-            while let Ok(len @ 1..) = from.read(&mut bytes) {
-                if to.write_all(&bytes[..len]).is_err() {
-                    break;
-                }
-                count.fetch_add(len, Ordering::Relaxed);
-            }
-            let _ = to.shutdown(std::net::Shutdown::Both);
-        });
+        let sent = || self.sent.load(Ordering::Relaxed);
+        let enough = sent() + 5000;
+        Wait::up_to(Duration::from_secs(60)).blocking("a client sends requests", || sent() >= enough);
     }
 }
 
@@ -88,24 +68,15 @@ pub(crate) fn as_brpc(server: &str) -> String {
 }
 
 /// Forwards connections to a `tcp://` server, but closes the first `count` that do not begin with a call. Returns host and port.
-pub(crate) fn close_handshakes(server: &str, mut count: usize) -> String {
-    let server = server.strip_prefix("tcp://").expect("a tcp:// address").to_owned();
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
-    std::thread::spawn(move || {
-        for client in listener.incoming().flatten() {
-            let mut first = [0; 4];
-            while client.peek(&mut first).is_ok_and(|read| (1..4).contains(&read)) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            if first != *b"PRPC" && count > 0 {
-                count -= 1;
-                continue;
-            }
-            join(client, TcpStream::connect(&server).expect("the server runs"), &Arc::default());
+pub(crate) fn close_handshakes(server: &str, count: usize) -> String {
+    let left = AtomicUsize::new(count);
+    let may_close = move || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+    let relay = Relay::start(server.strip_prefix("tcp://").expect("a tcp:// address"), move |link| {
+        if link.magic() == Some(*b"PRPC") || !may_close() {
+            link.forward();
         }
     });
-    address
+    relay.detach()
 }
 
 /// Runs it and waits for its end.
@@ -120,8 +91,8 @@ pub(crate) fn run_with(args: &[&str], env: &[(&str, &str)]) -> Output {
 }
 
 /// Waits for its end, at most two minutes.
-pub(crate) fn finish(mut child: Child) -> Output {
-    let deadline = Instant::now() + Duration::from_secs(120);
+pub(crate) fn finish(child: Child) -> Output {
+    let mut child = Process::from(child);
     let read = |pipe: Option<Box<dyn Read + Send>>| {
         std::thread::spawn(move || {
             let mut bytes = Vec::new();
@@ -131,16 +102,7 @@ pub(crate) fn finish(mut child: Child) -> Output {
     };
     let stdout = read(child.stdout.take().map(|pipe| Box::new(pipe) as _));
     let stderr = read(child.stderr.take().map(|pipe| Box::new(pipe) as _));
-    let status = loop {
-        if let Some(status) = child.try_wait().expect("it can be waited for") {
-            break status;
-        }
-        if Instant::now() >= deadline {
-            let _ = child.kill();
-            panic!("it did not end within two minutes");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    };
+    let status = child.wait_up_to(Duration::from_secs(120));
     Output { status, stdout: stdout.join().expect("read"), stderr: stderr.join().expect("read") }
 }
 
@@ -169,7 +131,7 @@ pub(crate) fn number(value: &Value, field: &str) -> f64 {
 
 /// A `ucrpc perf server`. Dropping this kills it.
 pub(crate) struct Server {
-    child: Child,
+    child: Process,
     pub(crate) address: String,
 }
 
@@ -185,7 +147,7 @@ impl Server {
     }
 
     pub(crate) fn start_command(mut command: Command) -> Self {
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("it starts");
+        let mut child = Process::spawn(command.stdout(Stdio::piped()));
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
         let address = line.trim().strip_prefix("listening ").unwrap_or_else(|| panic!("it says {line:?}")).to_owned();
@@ -208,15 +170,13 @@ impl Server {
             times.map(|time| time.parse::<u64>().expect("a number")).sum::<u64>()
         };
 
-        let (enough, begun) = (ticks() + 20, Instant::now());
-        while client.try_wait().expect("it can be waited for").is_none() {
-            if ticks() >= enough {
-                return true;
-            }
-            assert!(begun.elapsed() < Duration::from_secs(50), "the server stays idle");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        false
+        let enough = ticks() + 20;
+        let wait = Wait::up_to(Duration::from_secs(50)).every(Duration::from_millis(10));
+        wait.blocking("the server works", || match client.try_wait().expect("it can be waited for") {
+            Some(_) => Ok(false),
+            None if ticks() >= enough => Ok(true),
+            None => Err("it is idle"),
+        })
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -224,13 +184,6 @@ impl Server {
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.signal(signal);
     }
 }

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use testkit::wait::Wait;
 use ucrpc_http::Http;
 use ucrpc_rpc::{
     Channel, Code, Server,
@@ -24,13 +25,7 @@ fn value(metrics: &str, name: &str) -> f64 {
     found.unwrap_or_else(|| panic!("{name} is not in {metrics}"))
 }
 
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
-        thread::sleep(Duration::from_millis(10));
-    }
-}
+const SOON: Wait = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(10));
 
 fn channel(server: &Server, scheme: &str, on: &Dispatcher) -> Channel {
     let channel =
@@ -71,7 +66,7 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         thread::scope(|scope| {
             let blocking = lock.lock().unwrap();
             scope.spawn(|| say(&slow, "slow").unwrap());
-            eventually("the handler runs", || server.stats().running == 1);
+            SOON.blocking("the handler runs", || server.stats().running == 1);
             let before = monitor.activity().busy[0];
             let call = saying(&fast, "fast").into_future();
             // After two turns, the client's dispatcher has sent it.
@@ -83,7 +78,7 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         });
         let waits = monitor.activity().waits;
         assert!(waits.count() == 3 && waits.quantile(1.0) >= BLOCKED, "{scheme}, {wait:?}: {:?}", waits.quantile(1.0));
-        eventually("neither spinning nor sleeping is work", || {
+        SOON.blocking("neither spinning nor sleeping is work", || {
             let activity = monitor.activity();
             activity.busy[0] < activity.time / 2
         });
@@ -144,7 +139,7 @@ fn errors_have_codes_and_latencies_are_recent() {
         assert!(parts.iter().all(|part| page.contains(part)), "{parts:?}: {page}");
     };
     shows(["EINVAL | invalid argument | demo.Echo/Say | 1 | 1", "count: 2 error: 1 latency_50: "]);
-    eventually("the calls are not recent any more", || server.monitor().recent_activity().methods.is_empty());
+    SOON.blocking("the calls are not recent any more", || server.monitor().recent_activity().methods.is_empty());
     shows(["EINVAL | invalid argument | demo.Echo/Say | 0 | 1", "count: 2 error: 1 qps: 0 "]);
 }
 
@@ -180,7 +175,7 @@ fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
     let channel = Channel::cluster(name).connect_lazy().unwrap();
     let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
     let mut page = String::new();
-    eventually("the page shows it", || {
+    SOON.blocking("the page shows it", || {
         let _ = say(&channel, "hello");
         page = html(&server, "/servers");
         page.contains("<p class=\"trouble\">store: 1 of 2 servers down</p>")
@@ -194,7 +189,7 @@ fn a_server_that_answers_only_with_errors_stands_out() {
     let (good, wrong) = (start(), Server::builder().listen("auto://127.0.0.1:0").start().unwrap());
     let channel = Channel::cluster(format!("list://{},{}", good.address(), wrong.address())).connect_lazy().unwrap();
     let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
-    eventually("the page shows it", || {
+    SOON.blocking("the page shows it", || {
         (0..20).for_each(|_| drop(say(&channel, "hello")));
         html(&server, "/servers").contains("<p class=\"trouble\">store: 1 of 2 servers failing</p>")
     });
@@ -210,7 +205,7 @@ fn a_server_whose_process_stands_still_stands_out() {
     let held = lock.lock().unwrap();
     thread::scope(|scope| {
         scope.spawn(|| saying(&channel, "hello").timeout(Duration::from_secs(120)).blocking().unwrap());
-        eventually("the page shows it", || {
+        SOON.blocking("the page shows it", || {
             html(&server, "/servers").contains("<p class=\"trouble\">store: 1 of 1 servers not answering</p>")
         });
         drop(held);

@@ -16,12 +16,12 @@ use ucrpc_transport::Tls;
 use crate::util::{builder, socket_address};
 
 /// A server that demands certificates, and a folder with some.
-struct Bed {
+struct TlsServer {
     server: Server,
     folder: tempfile::TempDir,
 }
 
-impl Bed {
+impl TlsServer {
     fn new() -> Self {
         let (folder, ca) = (tempfile::tempdir().unwrap(), Authority::new("ca"));
         let path = folder.path();
@@ -62,7 +62,7 @@ const CURL: &str = "curl -sS --noproxy * --cacert ca.crt";
 #[test]
 #[ignore = "needs curl and openssl"]
 fn curl_and_openssl_are_served_over_tls() {
-    let bed = Bed::new();
+    let bed = TlsServer::new();
     for (options, shown) in [
         ("-tls1_3", "No ALPN"),
         ("-tls1_2", "TLSv1.2"),
@@ -104,7 +104,7 @@ fn curl_and_openssl_are_served_over_tls() {
 #[test]
 #[ignore = "needs curl and openssl"]
 fn curl_and_openssl_hear_why_tls_refuses_them() {
-    let bed = Bed::new();
+    let bed = TlsServer::new();
     for (options, alert) in [
         ("--cert foreign.crt --key foreign.key", "unknown ca"),
         ("--cert expired.crt --key expired.key", "certificate expired"),

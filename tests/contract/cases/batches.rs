@@ -6,12 +6,13 @@ use std::{
     task::{Context, Waker},
 };
 
+use fastrand::Rng;
 use ucrpc_transport::{Connection, ConnectionConfig, Sender, Transport};
 
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{Rng, block_on, check_numbered, eventually, numbered, while_paused},
+    tools::{block_on, check_numbered, eventually, numbered, while_paused},
 };
 
 pub const CASES: &[Case] = &[
@@ -68,11 +69,11 @@ fn mixed(bed: &Bed) {
     const FRAMES: u32 = 400;
     let (client, mut server) = bed.pair(&ConnectionConfig::default().recv_window_frames(100));
     let tracked = in_task(&client, |sender| {
-        let (mut rng, mut tracked) = (Rng::new(5), Vec::new());
+        let (mut rng, mut tracked) = (Rng::with_seed(5), Vec::new());
         for number in 0..FRAMES {
             let lengths = [0, 0, 0, 0, 0, 1, 100, 500, 2036, 2040, 2041, 8184, 8185, 300_000];
-            let frame = numbered(0, number, 8, lengths[rng.below(lengths.len() as u64) as usize]);
-            match rng.below(10) {
+            let frame = numbered(0, number, 8, lengths[rng.usize(..lengths.len())]);
+            match rng.u64(..10) {
                 0 => tracked.push(sender.send_tracked(frame).unwrap()),
                 1..5 => sender.try_send(frame).unwrap(),
                 _ => sender.send_deferred(frame).unwrap(),

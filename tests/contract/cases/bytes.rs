@@ -9,12 +9,13 @@ use std::{
     time::Duration,
 };
 
+use fastrand::Rng;
 use ucrpc_transport::{ByteReader, ByteWriter, ConnectionConfig, ErrorKind, Result, Socket};
 
 use super::Case;
 use crate::{
     bed::{Bed, Carrier, new_bed},
-    tools::{Rng, block_for, block_on, full_after, random_bytes},
+    tools::{block_for, block_on, full_after, random_bytes},
 };
 
 pub const CASES: &[Case] = &[
@@ -33,11 +34,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Writes in pieces of all sizes.
 fn write(writer: &mut ByteWriter, mut data: &[u8], seed: u64) -> Result<()> {
-    let mut rng = Rng::new(seed);
+    let mut rng = Rng::with_seed(seed);
     while !data.is_empty() {
-        let most = [1, 100, 20_000, 100_000, 400_000][rng.below(5) as usize];
-        let piece = &data[..data.len().min(1 + rng.below(most) as usize)];
-        let (first, second) = piece.split_at(rng.below(piece.len() as u64 + 1) as usize);
+        let most = [1, 100, 20_000, 100_000, 400_000][rng.usize(..5)];
+        let piece = &data[..data.len().min(rng.usize(1..=most))];
+        let (first, second) = piece.split_at(rng.usize(..=piece.len()));
         let slices = [IoSlice::new(first), IoSlice::new(&[]), IoSlice::new(second)];
         data = &data[block_on(poll_fn(|cx| writer.poll_write(cx, &slices)))?..];
     }
@@ -45,13 +46,13 @@ fn write(writer: &mut ByteWriter, mut data: &[u8], seed: u64) -> Result<()> {
 }
 
 fn read_to_end(reader: &mut ByteReader, seed: u64) -> Result<Vec<u8>> {
-    let (mut rng, mut all) = (Rng::new(seed), Vec::new());
+    let (mut rng, mut all) = (Rng::with_seed(seed), Vec::new());
     loop {
         let before = all.len();
         block_on(poll_fn(|cx| {
             reader.poll_fill(cx).map_ok(|bytes| {
                 // Reads less than has arrived each time.
-                let few = bytes.len().min(1 + rng.below(70_000) as usize);
+                let few = bytes.len().min(rng.usize(1..=70_000));
                 all.extend_from_slice(&bytes[..few]);
             })
         }))?;

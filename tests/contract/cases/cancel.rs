@@ -3,12 +3,13 @@
 use std::{pin::pin, thread, time::Duration};
 
 use bytes::BytesMut;
+use fastrand::Rng;
 use ucrpc_transport::{Announcement, Body, Connection, ConnectionConfig, Frame, RecvBuf, RecvPlan, SendError};
 
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Rng, block_for, block_on, check_numbered, numbered, poll_times, scaled},
+    tools::{block_for, block_on, check_numbered, numbered, poll_times, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -24,22 +25,22 @@ pub const CASES: &[Case] = &[
 
 /// Waits for a different time in each round, so that the other threads are at another point.
 fn pause(rng: &mut Rng) {
-    match rng.below(4) {
+    match rng.u64(..4) {
         0 => {}
         1 => thread::yield_now(),
-        2 => (0..rng.below(20_000)).for_each(|_| std::hint::spin_loop()),
-        _ => thread::sleep(Duration::from_micros(rng.below(3000))),
+        2 => (0..rng.u64(..20_000)).for_each(|_| std::hint::spin_loop()),
+        _ => thread::sleep(Duration::from_micros(rng.u64(..3000))),
     }
 }
 
 fn drop_connecting(bed: &Bed) {
     let config = ConnectionConfig::default().linger(Duration::from_millis(500));
     let mut listener = bed.listen_as(&config);
-    let mut rng = Rng::new(1);
+    let mut rng = Rng::with_seed(1);
     let (rounds, mut opened) = (scaled(60, 150), 0);
     for round in 0..rounds {
         let mut connecting = pin!(bed.connect(listener.local_address(), config.clone()));
-        let polls = rng.below(4);
+        let polls = rng.u64(..4);
         let result = poll_times(connecting.as_mut(), polls, &mut rng);
         pause(&mut rng);
         if let Some(connection) = result {
@@ -66,12 +67,12 @@ fn drop_connecting(bed: &Bed) {
 fn drop_accept(bed: &Bed) {
     let config = ConnectionConfig::default();
     let mut listener = bed.listen_as(&config);
-    let mut rng = Rng::new(2);
+    let mut rng = Rng::with_seed(2);
     for _ in 0..30 {
         let connecting = bed.connect(listener.local_address(), config.clone());
         let mut accepted = None;
         while accepted.is_none() {
-            let polls = rng.below(3);
+            let polls = rng.u64(..3);
             accepted = poll_times(pin!(listener.accept()), polls, &mut rng);
             pause(&mut rng);
         }
@@ -85,15 +86,15 @@ fn drop_recv(bed: &Bed) {
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
     let (sender, count) = (client.sender(), 400);
     let sending = thread::spawn(move || {
-        let mut rng = Rng::new(3);
+        let mut rng = Rng::with_seed(3);
         for i in 0..count {
-            block_on(sender.send(numbered(0, i, 8, rng.below(60_000) as usize))).unwrap();
+            block_on(sender.send(numbered(0, i, 8, rng.usize(..60_000)))).unwrap();
             pause(&mut rng);
         }
     });
-    let (mut rng, mut next) = (Rng::new(4), 0);
+    let (mut rng, mut next) = (Rng::with_seed(4), 0);
     while next < count {
-        let polls = rng.below(3);
+        let polls = rng.u64(..3);
         match poll_times(pin!(server.recv()), polls, &mut rng) {
             Some(frame) => {
                 assert_eq!(check_numbered(frame.unwrap()), (0, next));
@@ -110,19 +111,19 @@ fn drop_send_wait(bed: &Bed) {
     let config = ConnectionConfig::default().send_queue_frames(2).recv_window_frames(4).recv_window_bytes(100_000);
     let (client, mut server) = bed.pair(&config);
     let receiving = thread::spawn(move || {
-        let (mut rng, mut got) = (Rng::new(5), Vec::new());
+        let (mut rng, mut got) = (Rng::with_seed(5), Vec::new());
         while let Ok(frame) = server.blocking_recv() {
             got.push(check_numbered(frame).1);
-            if rng.below(8) == 0 {
+            if rng.u64(..8) == 0 {
                 pause(&mut rng);
             }
         }
         got
     });
-    let (mut rng, mut sent, mut dropped) = (Rng::new(6), Vec::new(), 0);
+    let (mut rng, mut sent, mut dropped) = (Rng::with_seed(6), Vec::new(), 0);
     for i in 0..600 {
-        let polls = rng.below(3);
-        let frame = numbered(0, i, 8, rng.below(30_000) as usize);
+        let polls = rng.u64(..3);
+        let frame = numbered(0, i, 8, rng.usize(..30_000));
         let mut sending = pin!(client.send(frame));
         let early = poll_times(sending.as_mut(), polls, &mut rng);
         let done = if early.is_none() && i % 4 == 0 { Some(block_on(sending)) } else { early };
@@ -133,7 +134,7 @@ fn drop_send_wait(bed: &Bed) {
             }
             None => dropped += 1,
         }
-        let polls = rng.below(2);
+        let polls = rng.u64(..2);
         let _ = poll_times(pin!(client.ready()), polls, &mut rng);
     }
     block_on(client.close()).unwrap();
@@ -143,17 +144,17 @@ fn drop_send_wait(bed: &Bed) {
 
 /// A close continues without its future, and so does a tracked frame.
 fn drop_close_and_sent(bed: &Bed) {
-    let mut rng = Rng::new(7);
+    let mut rng = Rng::with_seed(7);
     for round in 0..20 {
         let (client, mut server) = bed.pair(&ConnectionConfig::default());
         for i in 0..20 {
             let sent = client.send_tracked(numbered(0, i, 8, 30_000)).unwrap();
             if i % 2 == 0 {
-                let polls = rng.below(3);
+                let polls = rng.u64(..3);
                 let _ = poll_times(pin!(sent), polls, &mut rng);
             }
         }
-        let polls = 1 + rng.below(3);
+        let polls = 1 + rng.u64(..3);
         let _ = poll_times(pin!(client.close()), polls, &mut rng);
         let _ = poll_times(pin!(client.closed()), polls, &mut rng);
         assert!(client.try_send(&b"late"[..]).is_err(), "round {round}: a close that was polled has begun");
@@ -170,9 +171,9 @@ fn drop_fetch(bed: &Bed) {
     let planner = |_: &Announcement<'_>| RecvPlan::Later;
     let config = ConnectionConfig::default().planner(planner);
     let (client, mut server) = bed.pair(&config);
-    let (mut rng, mut fetched) = (Rng::new(8), 0);
+    let (mut rng, mut fetched) = (Rng::with_seed(8), 0);
     for i in 0..120 {
-        let len = [300, 20_000, 300_000, 2 << 20][rng.below(4) as usize];
+        let len = [300, 20_000, 300_000, 2 << 20][rng.usize(..4)];
         client.try_send(numbered(0, i, 8, len)).unwrap();
         client.try_send(numbered(1, i, 8, 0)).unwrap();
         let frame = server.blocking_recv().unwrap();
@@ -181,7 +182,7 @@ fn drop_fetch(bed: &Bed) {
             0 => pending.fetch(RecvBuf::Bytes(BytesMut::zeroed(len))),
             _ => pending.fetch_pooled(),
         };
-        let polls = rng.below(4);
+        let polls = rng.u64(..4);
         let mut fetch = pin!(fetch);
         let early = poll_times(fetch.as_mut(), polls, &mut rng);
         let done = if early.is_none() && i % 5 == 0 { Some(block_on(fetch)) } else { early };
@@ -198,10 +199,10 @@ fn drop_fetch(bed: &Bed) {
 fn drop_connection_with_data_in_flight(bed: &Bed) {
     let config = ConnectionConfig::default().linger(Duration::from_millis(300)).recv_window_frames(64);
     let mut listener = bed.listen_as(&config);
-    let mut rng = Rng::new(9);
+    let mut rng = Rng::with_seed(9);
     let fill = |end: &Connection, rng: &mut Rng| {
-        for i in 0..rng.below(200) {
-            match end.try_send(numbered(0, i as u32, 8, rng.below(100_000) as usize)) {
+        for i in 0..rng.u64(..200) {
+            match end.try_send(numbered(0, i as u32, 8, rng.usize(..100_000))) {
                 Ok(()) | Err(SendError::Full(_)) => {}
                 // This side already knows that the other one was dropped.
                 Err(SendError::Closed(..)) => break,
@@ -214,7 +215,7 @@ fn drop_connection_with_data_in_flight(bed: &Bed) {
         fill(&client, &mut rng);
         fill(&server, &mut rng);
         pause(&mut rng);
-        for i in 0..rng.below(4) {
+        for i in 0..rng.u64(..4) {
             if let Ok(Some(frame)) = server.try_recv() {
                 assert_eq!(check_numbered(frame), (0, i as u32));
             } else {
@@ -237,12 +238,12 @@ fn drop_connection_with_data_in_flight(bed: &Bed) {
 
 /// A listener can be dropped while it has handshakes and connections that nobody has accepted.
 fn drop_dialled_and_listener(bed: &Bed) {
-    let mut rng = Rng::new(10);
+    let mut rng = Rng::with_seed(10);
     for _ in 0..25 {
         let mut listener = bed.listen_as(&ConnectionConfig::default());
         let dial = || bed.connect(listener.local_address(), ConnectionConfig::default());
         let mut dialled: Vec<_> = (0..4).map(|_| dial().into_connection()).collect();
-        let polls = rng.below(3);
+        let polls = rng.u64(..3);
         let accepted = poll_times(pin!(listener.accept()), polls, &mut rng);
         pause(&mut rng);
         drop(listener);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use fastrand::Rng;
 use ucrpc_transport::{Announcement, Body, ConnectionConfig, Frame, PendingBody, RecvBuf, RecvList, RecvPlan};
 
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{Rng, Sum, block_for, block_on, eventually, random_bytes, scaled},
+    tools::{Sum, block_for, block_on, eventually, random_bytes, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -25,8 +26,8 @@ const LENGTHS: [usize; 8] = [0, 1, 300, 4096, 65_535, 65_536, 262_145, 600_000];
 fn lengths(rng: &mut Rng, mut len: usize) -> Vec<usize> {
     let mut all = Vec::new();
     while len > 0 {
-        let piece = LENGTHS[rng.below(LENGTHS.len() as u64) as usize];
-        for _ in 0..=rng.below(if piece <= 300 { 1500 } else { 3 }) {
+        let piece = LENGTHS[rng.usize(..LENGTHS.len())];
+        for _ in 0..=rng.u64(..if piece <= 300 { 1500 } else { 3 }) {
             all.push(piece.min(len));
             len -= piece.min(len);
         }
@@ -52,9 +53,9 @@ fn pending(frame: Frame) -> PendingBody {
 }
 
 fn any_to_any(bed: &Bed) {
-    let ((client, mut server), mut rng) = (bed.pair_with(&ConnectionConfig::default(), &later()), Rng::new(36));
+    let ((client, mut server), mut rng) = (bed.pair_with(&ConnectionConfig::default(), &later()), Rng::with_seed(36));
     for round in 0..scaled(15, 600) {
-        let len = 200_000 + rng.below(1_500_000) as usize;
+        let len = 200_000 + rng.usize(..1_500_000);
         // The longer heads do not fit into the header of an active message.
         let (head, content) = (random_bytes(1, [9, 980, 300_000][round % 3]), random_bytes(round as u64, len));
         let sent = lengths(&mut rng, len);

@@ -1,18 +1,21 @@
 //! Many connections, at the same time and one after the other. Nothing is left of them.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
+use std::{thread, time::Duration};
 
 use bytes::Bytes;
-use testkit::{backends::on_card, bed::comes_to_rest, counters::device_counter};
+use fastrand::Rng;
+use testkit::{
+    backends::on_card,
+    bed::comes_to_rest,
+    counters::device_counter,
+    wait::{eventually, holds},
+};
 use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
 
 use super::Case;
 use crate::{
     bed::{Bed, patient_over_verbs},
-    tools::{Holdings, Rng, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
+    tools::{Holdings, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -54,11 +57,8 @@ fn many_at_once(bed: &Bed) {
         }
     }
     // The dispatcher publishes these numbers now and then, not at every change.
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while (bed.server.stats().connections, bed.client.stats().connections) != (count.into(), count.into()) {
-        assert!(Instant::now() < deadline, "{:?} {:?}", bed.server.stats(), bed.client.stats());
-        thread::sleep(Duration::from_millis(1));
-    }
+    let open = || [&bed.server, &bed.client].map(|on| on.stats().connections);
+    eventually("both sides count all connections", || holds(open() == [u64::from(count); 2], open));
     // The content of the frames shows which ends are connected.
     for round in 0..3 {
         let body = [0, 2000, 40_000][round as usize];
@@ -261,7 +261,7 @@ fn mutual(bed: &Bed) {
     let config = ConnectionConfig::default();
     let mut to_server = bed.listen_as(&config);
     let mut to_client = bed.client.listen(bed.backend.address(), ListenConfig::default()).unwrap();
-    let mut rng = Rng::new(11);
+    let mut rng = Rng::with_seed(11);
     for round in 0..scaled(5_u32, 15) {
         let dial =
             |from: &Dispatcher, to: &Listener| from.connect(to.local_address(), config.clone()).into_connection();
@@ -269,10 +269,10 @@ fn mutual(bed: &Bed) {
         for _ in 0..4 {
             there.push(dial(&bed.client, &to_server));
             back.push(dial(&bed.server, &to_client));
-            if rng.below(3) == 0 {
+            if rng.u64(..3) == 0 {
                 drop(dial(&bed.client, &to_server));
             }
-            if rng.below(3) == 0 {
+            if rng.u64(..3) == 0 {
                 drop(dial(&bed.server, &to_client));
             }
         }

@@ -11,12 +11,13 @@ use std::{
     thread,
 };
 
+use fastrand::Rng;
 use ucrpc_transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
 
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Count, Rng, Sum, block_on, check_numbered, eventually, numbered, scaled},
+    tools::{Count, Sum, block_on, check_numbered, eventually, numbered, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -29,10 +30,10 @@ pub const CASES: &[Case] = &[
 
 /// Sends the frames of one sender. `Full` must return the same frame.
 fn send_all(sender: &Sender, id: u32, count: u32, saw_full: &AtomicBool) {
-    let mut rng = Rng::new(id.into());
+    let mut rng = Rng::with_seed(id.into());
     for number in 0..count {
-        let body = [0, 50, 3000, 40_000, 300_000][rng.below(5) as usize];
-        let mut frame = numbered(id, number, 8 + rng.below(40) as usize, body);
+        let body = [0, 50, 3000, 40_000, 300_000][rng.usize(..5)];
+        let mut frame = numbered(id, number, 8 + rng.usize(..40), body);
         loop {
             let (head, body) = (frame.head.as_ptr(), frame.body.len());
             match sender.try_send(frame) {

@@ -3,12 +3,13 @@
 use std::{thread, time::Duration};
 
 use bytes::Bytes;
+use fastrand::Rng;
 use ucrpc_transport::{Body, ConnectionConfig, ErrorKind, Frame, Keepalive, SendError, SharedBuf};
 
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Rng, block_on, check_numbered, exchange, numbered, random_bytes, scaled, sizes_around},
+    tools::{block_on, check_numbered, exchange, numbered, random_bytes, scaled, sizes_around},
 };
 
 pub const CASES: &[Case] = &[
@@ -176,10 +177,10 @@ fn both_directions(bed: &Bed) {
         for (id, end) in [&mut client, &mut server].into_iter().enumerate() {
             let (id, sender) = (id as u32, end.sender());
             scope.spawn(move || {
-                let mut rng = Rng::new(id.into());
+                let mut rng = Rng::with_seed(id.into());
                 for i in 0..count {
-                    let body = [0, 100, 10_000, 400_000][rng.below(4) as usize];
-                    let frame = numbered(id, i, rng.below(3000) as usize, rng.below(body + 1) as usize);
+                    let body = [0, 100, 10_000, 400_000][rng.usize(..4)];
+                    let frame = numbered(id, i, rng.usize(..3000), rng.usize(..=body));
                     block_on(sender.send(frame)).unwrap();
                 }
             });

@@ -7,12 +7,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use fastrand::Rng;
 use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy};
 
 use super::{Case, On};
 use crate::{
     bed::{Bed, bed_with},
-    tools::{Rng, block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
+    tools::{block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
 };
 
 pub const CASES: &[Case] = &[
@@ -33,25 +34,25 @@ const LEAST: u32 = 100;
 fn send(end: &Connection, id: u32, until: Instant) -> impl FnOnce() + Send + 'static {
     let sender = end.sender();
     move || {
-        let mut rng = Rng::new(id.into());
+        let mut rng = Rng::with_seed(id.into());
         let mut number = 0;
         // On an overloaded machine, little happens in a short time.
         while Instant::now() < until || number < LEAST {
-            for _ in 0..rng.below(MOST) {
-                let body = match rng.below(20) {
-                    0 => rng.below(400_000),
-                    1..4 => rng.below(20_000),
-                    _ => rng.below(200),
+            for _ in 0..rng.u64(..MOST) {
+                let body = match rng.u64(..20) {
+                    0 => rng.u64(..400_000),
+                    1..4 => rng.u64(..20_000),
+                    _ => rng.u64(..200),
                 };
                 block_on(sender.send(numbered(id, number, 8, body as usize))).unwrap();
                 number += 1;
             }
-            match rng.below(6) {
+            match rng.u64(..6) {
                 0 | 1 => {}
                 2 => thread::yield_now(),
-                3 => (0..rng.below(50_000)).for_each(|_| std::hint::spin_loop()),
-                4 => thread::sleep(Duration::from_micros(rng.below(200))),
-                _ => thread::sleep(Duration::from_micros(rng.below(5000))),
+                3 => (0..rng.u64(..50_000)).for_each(|_| std::hint::spin_loop()),
+                4 => thread::sleep(Duration::from_micros(rng.u64(..200))),
+                _ => thread::sleep(Duration::from_micros(rng.u64(..5000))),
             }
         }
         block_on(sender.send(numbered(id, u32::MAX, 8, 0))).unwrap();

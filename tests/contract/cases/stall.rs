@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::wait::{Wait, holds};
 use ucrpc_transport::{
     Announcement, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, Keepalive, ListenConfig,
     LocalDispatcher, PoolConfig, RecvPlan, SendError, Stall,
@@ -32,15 +33,10 @@ fn watched() -> ConnectionConfig {
 
 fn becomes(what: &str, connection: &Connection, wanted: Option<Stall>) {
     let start = Instant::now();
-    while connection.stalled() != wanted {
-        assert!(
-            start.elapsed() < Duration::from_secs(15),
-            "{what}: {:?} instead of {wanted:?}, {:?}",
-            connection.stalled(),
-            connection.stats()
-        );
-        thread::sleep(Duration::from_millis(5));
-    }
+    let wait = Wait::up_to(Duration::from_secs(15)).every(Duration::from_millis(5));
+    wait.blocking(&format!("{what} reports {wanted:?}"), || {
+        holds(connection.stalled() == wanted, || (connection.stalled(), connection.stats()))
+    });
     println!("{what}: {wanted:?} after {:?}", start.elapsed());
 }
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use fastrand::Rng;
 use ucrpc_transport::{
     Address, Connection, ConnectionConfig, ErrorKind, Frame, Keepalive, Listener,
     proto::{
@@ -20,7 +21,7 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{Rng, block_for, block_on, exchange, random_bytes, scaled},
+    tools::{block_for, block_on, exchange, random_bytes, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -203,10 +204,10 @@ fn random_cuts(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let sizes = [0, 3, 500, 4000, 16_383, 16_384, 40_000, 0, 300_000, 1_000_000, 5];
     for seed in 0..scaled(3, 12) {
-        let mut rng = Rng::new(seed);
+        let mut rng = Rng::with_seed(seed);
         let largest = [3000, 100, 70_000][seed as usize % 3];
         let between = Duration::from_micros(if seed % 3 == 1 { 0 } else { 20 });
-        in_pieces(bed, &mut listener, &sizes, || 1 + rng.below(largest) as usize, between);
+        in_pieces(bed, &mut listener, &sizes, || rng.usize(1..=largest), between);
     }
 }
 

@@ -6,12 +6,15 @@ mod connections;
 #[cfg(feature = "rpc")]
 mod servers;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ucrpc_transport::{ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, Tls};
 
 pub use self::connections::patient;
-use crate::backends::Backend;
+use crate::{
+    backends::Backend,
+    wait::{Wait, holds},
+};
 
 /// A server's and a client's dispatcher.
 pub struct Bed {
@@ -63,8 +66,8 @@ pub fn with_long_deadlines(mut config: ConnectionConfig) -> ConnectionConfig {
 
 /// Waits until a dispatcher has nothing left except its listeners.
 pub fn comes_to_rest(dispatcher: &Dispatcher, listeners: u64) {
-    let deadline = Instant::now() + Duration::from_secs(40);
-    loop {
+    let wait = Wait::up_to(Duration::from_secs(40)).every(Duration::from_millis(5));
+    wait.blocking(&format!("{} comes to rest", dispatcher.name()), || {
         let (stats, pool) = (dispatcher.stats(), dispatcher.pool().stats());
         let left = stats.connections
             + stats.handshakes
@@ -76,12 +79,8 @@ pub fn comes_to_rest(dispatcher: &Dispatcher, listeners: u64) {
             + stats.timers
             + pool.receive_in_use
             + pool.send_in_use;
-        if left == 0 {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{} does not come to rest: {stats:#?} {pool:?}", dispatcher.name());
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        holds(left == 0, || (stats, pool))
+    });
 }
 
 /// Ends a dispatcher whose connections were all closed. Checks that nothing is left and no wake-up was lost.

@@ -4,12 +4,14 @@ pub mod card;
 
 use std::{
     io::{BufRead, BufReader, Write},
-    process::{Child, ChildStdout, Command, ExitCode, ExitStatus, Stdio},
+    ops::Deref,
+    process::{ChildStdout, Command, ExitCode, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use rustix::process::{Pid, Signal, kill_process};
+
+use crate::process::Process;
 
 /// Names the case that a child process runs: `backend/case`.
 pub const CHILD: &str = "UCRPC_CHILD";
@@ -60,7 +62,7 @@ fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
 
 /// A second process, which talks in lines. Dropping it kills the process.
 pub struct Peer {
-    child: Child,
+    process: Process,
     output: BufReader<ChildStdout>,
 }
 
@@ -75,22 +77,18 @@ impl Peer {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.envs(environment.iter().copied());
         command.env(CHILD, format!("{backend}/{case}")).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("a process");
-        let output = BufReader::new(child.stdout.take().expect("piped"));
-        Self { child, output }
+        let mut process = Process::spawn(&mut command);
+        let output = BufReader::new(process.stdout.take().expect("piped"));
+        Self { process, output }
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
+        self.process.id()
     }
 
     /// Closes the input of the process, and waits for its end.
     pub fn wait(&mut self) -> ExitStatus {
-        self.child.wait().expect("the process exists")
+        self.process.wait().expect("the process exists")
     }
 
     /// Waits for the line `listening on ADDRESS`. UCX may print warnings before it.
@@ -111,13 +109,15 @@ impl Peer {
 
     /// Sends a line, which the process reads with [`parent_line`].
     pub fn write_line(&self, line: &str) {
-        writeln!(self.child.stdin.as_ref().expect("piped"), "{line}").expect("the process reads");
+        writeln!(self.process.stdin.as_ref().expect("piped"), "{line}").expect("the process reads");
     }
 }
 
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = (self.child.kill(), self.child.wait());
+impl Deref for Peer {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
 }
 

@@ -5,11 +5,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use ucrpc_transport::Frame;
 
-/// A small generator of pseudo-random numbers (xorshift), so that a failure can be repeated.
-pub struct Rng(u64);
+/// The test peers of the releases compute the same bytes with this, so no library can replace it.
+struct Xorshift(u64);
 
-impl Rng {
-    pub fn new(seed: u64) -> Self {
+impl Xorshift {
+    fn new(seed: u64) -> Self {
         Self(seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
@@ -21,7 +21,7 @@ impl Rng {
     }
 
     /// A number below `end`.
-    pub fn below(&mut self, end: u64) -> u64 {
+    fn below(&mut self, end: u64) -> u64 {
         (self.next() >> 11) % end
     }
 }
@@ -30,14 +30,13 @@ impl Rng {
 /// would spend more time on these numbers than on all that the tests check.
 pub fn random_bytes(seed: u64, len: usize) -> Bytes {
     const PIECE: usize = 4096;
-    // The test peers of the releases check what they receive against the same table, so it must not change.
     static TABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-        let mut rng = Rng::new(0);
+        let mut rng = Xorshift::new(0);
         let mut table = Vec::new();
         (0..(1 << 20) / 8).for_each(|_| table.extend_from_slice(&rng.next().to_le_bytes()));
         table
     });
-    let mut rng = Rng::new(seed);
+    let mut rng = Xorshift::new(seed);
     let mut bytes = Vec::with_capacity(len);
     while bytes.len() < len {
         let from = rng.below((TABLE.len() - PIECE) as u64) as usize;

@@ -1,7 +1,8 @@
 //! What the test suites share.
 //!
 //! A case usually takes a [`bed::Bed`], starts the [`echo`] service on it, and waits with [`wait::eventually`] for what no
-//! event announces. [`child`] runs each case in a process of its own, once for each of the [`backends`].
+//! event announces. [`child`] runs each case in a process of its own, once for each of the [`backends`]. A
+//! [`relay::Relay`] disturbs connections, and a [`process::Process`] is any other program.
 //!
 //! This crate depends on `ucrpc`, so the crates of which `ucrpc` consists must not depend on it: their unit tests would see two
 //! copies of each type, and would be built again after each change above them.
@@ -13,6 +14,8 @@ pub mod certs;
 pub mod child;
 pub mod counters;
 pub mod ports;
+pub mod process;
+pub mod relay;
 pub mod releases;
 pub mod scale;
 pub mod wait;

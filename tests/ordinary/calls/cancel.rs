@@ -17,7 +17,7 @@ use ucrpc::{
     },
 };
 
-use super::scene::{HOUR, Service, connected, eventually, request, silent_server};
+use super::scene::{HOUR, SOON, Service, connected, request, silent_server};
 use crate::case::{
     EchoRequest, EchoResponse, Over,
     echo_client::EchoClient,
@@ -38,7 +38,7 @@ pub async fn a_stream_that_is_dropped_while_it_opens_ends_on_the_server(over: &O
         drop(opening);
     }
     client.echo(EchoRequest::default()).timeout(HOUR).await.unwrap();
-    eventually("all streams have ended", || server.stats().running == 0).await;
+    SOON.until("all streams have ended", || server.stats().running == 0).await;
     client.list(request("", HOUR)).await.unwrap();
 }
 
@@ -86,11 +86,11 @@ pub async fn byte_streams_that_are_dropped_behind_a_full_queue_end_on_the_server
     let fillers: Vec<_> = (0..6000).map(filler).collect();
     go_on.send(()).unwrap();
     first.await.unwrap();
-    eventually("the streams are accepted", || STARTED.load(Ordering::Relaxed) == STREAMS).await;
+    SOON.until("the streams are accepted", || STARTED.load(Ordering::Relaxed) == STREAMS).await;
     go_on.send(()).unwrap();
     second.await.unwrap();
     futures_util::future::try_join_all(fillers).await.unwrap();
-    eventually("all streams have ended", || BROKEN.load(Ordering::Relaxed) == STREAMS).await;
+    SOON.until("all streams have ended", || BROKEN.load(Ordering::Relaxed) == STREAMS).await;
 }
 
 pub async fn ten_thousand_dropped_calls_are_all_cancelled(over: &Over) {
@@ -99,14 +99,14 @@ pub async fn ten_thousand_dropped_calls_are_all_cancelled(over: &Over) {
     let client = connected(&server).await;
     let start = |_| client.echo(request("", HOUR)).timeout(HOUR).into_future();
     let calls: Vec<_> = (0..CALLS).map(start).collect();
-    eventually("all handlers run", || server.stats().running == CALLS).await;
+    SOON.until("all handlers run", || server.stats().running == CALLS).await;
     drop(calls);
-    eventually("all handlers are dropped", || server.stats().running == 0).await;
+    SOON.until("all handlers are dropped", || server.stats().running == 0).await;
 
     // Now most of the requests still wait for room, or are just being sent.
     drop((0..CALLS).map(start).collect::<Vec<_>>());
     client.echo(EchoRequest::default()).timeout(HOUR).await.unwrap();
-    eventually("all handlers are dropped again", || server.stats().running == 0).await;
+    SOON.until("all handlers are dropped again", || server.stats().running == 0).await;
     assert_eq!(client.caller().transports(), [over.transport]);
 }
 
@@ -116,10 +116,10 @@ pub async fn the_first_call_of_a_connection_is_cancelled(over: &Over) {
         let client = connected(&server).await;
         let call = client.echo(request("", HOUR)).timeout(HOUR).into_future();
         if waits_for_handler {
-            eventually("the handler runs", || server.stats().running == 1).await;
+            SOON.until("the handler runs", || server.stats().running == 1).await;
         }
         drop(call);
-        eventually("the handler is dropped", || server.stats().cancelled == round).await;
+        SOON.until("the handler is dropped", || server.stats().cancelled == round).await;
     }
 }
 

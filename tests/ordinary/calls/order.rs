@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use ucrpc::{Bytes, Channel};
 
-use super::scene::{HOUR, Service, connected, eventually, request};
+use super::scene::{HOUR, SOON, Service, connected, request};
 use crate::case::{Over, echo_client::EchoClient};
 
 fn numbered(number: u32) -> crate::case::EchoRequest {
@@ -57,7 +57,7 @@ pub async fn calls_of_a_lazy_channel_are_sent_before_they_are_polled(over: &Over
         let call = client.echo(numbered(1)).timeout(HOUR).into_future();
         let opening = client.list(request("a", Duration::ZERO)).timeout(HOUR).into_future();
         started += 2;
-        eventually("both handlers have run", || server.stats().started == started).await;
+        SOON.until("both handlers have run", || server.stats().started == started).await;
         call.await.unwrap();
         opening.await.unwrap().next().await.unwrap().unwrap();
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ucrpc::{Channel, DispatcherConfig, LocalDispatcher};
 
-use super::scene::{HOUR, Service, eventually};
+use super::scene::{HOUR, SOON, Service};
 use crate::case::{EchoRequest, Over, echo_client::EchoClient};
 
 /// Where a program starts its call.
@@ -73,7 +73,7 @@ pub async fn a_resting_loop_loses_no_call_to_the_maximum_age(over: &Over) {
     let server = ageing.listen(over.listen).start().unwrap();
     let clients = Client::all(&server.address().to_string(), &DispatcherConfig::default(), over.transport);
 
-    eventually("the server has closed the connections", || server.connection_infos().is_empty()).await;
+    SOON.until("the server has closed the connections", || server.connection_infos().is_empty()).await;
     for client in &clients {
         client.call();
     }

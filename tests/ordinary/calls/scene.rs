@@ -2,9 +2,10 @@
 
 use std::{
     sync::{Arc, Mutex},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use testkit::wait::Wait;
 use ucrpc::{CallContext, Channel, Server, ServerBuilder, Status, Streaming};
 
 use crate::case::{
@@ -91,10 +92,4 @@ pub fn silent_server() -> (std::net::TcpListener, String) {
     (listener, address)
 }
 
-pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < Duration::from_secs(30), "it never happened that {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
+pub const SOON: Wait = Wait::up_to(Duration::from_secs(30));

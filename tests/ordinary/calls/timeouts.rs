@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ucrpc::{Channel, Code, ConnectionType, Status, Streaming};
 
-use super::scene::{HOUR, Service, connected, eventually, request, silent_server};
+use super::scene::{HOUR, SOON, Service, connected, request, silent_server};
 use crate::case::{EchoRequest, Over, echo_client::EchoClient};
 
 const SHORT: Duration = Duration::from_millis(200);
@@ -47,7 +47,7 @@ pub async fn a_timeout_ends_a_stream_whose_messages_wait(over: &Over) {
         complete.next().await.unwrap().unwrap();
     }
     assert!(complete.next().await.is_none());
-    eventually("both have ended on the server", || server.stats().running == 0).await;
+    SOON.until("both have ended on the server", || server.stats().running == 0).await;
 }
 
 pub async fn an_upload_waits_for_a_handler_that_reads_late(over: &Over) {

@@ -2,13 +2,11 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use testkit::wait::until;
 use ucrpc::{CompressType, ServerBuilder};
 
-use super::service::{Scene, Step::*, request};
-use crate::{
-    case::{EchoRequest, Over},
-    serving::until,
-};
+use super::service::{PoolServer, Step::*, request};
+use crate::case::{EchoRequest, Over};
 
 pub async fn calls_wait_for_a_place_that_a_working_handler_has(over: &'static Over) {
     let limits: [fn(ServerBuilder) -> ServerBuilder; 3] = [
@@ -17,7 +15,7 @@ pub async fn calls_wait_for_a_place_that_a_working_handler_has(over: &'static Ov
         |server| server.max_running_bytes(4500),
     ];
     for (limit, calls) in limits.into_iter().zip([16, 16, 8]) {
-        let scene = Scene::with(over, limit).await;
+        let scene = PoolServer::with(over, limit).await;
         let blocking = EchoRequest { payload: vec![0; 1000].into(), ..request(Block, 0) };
         let all = scene.start_both(calls, &blocking);
         until("four block, and the others wait", || {
@@ -36,7 +34,7 @@ pub async fn calls_wait_for_a_place_that_a_working_handler_has(over: &'static Ov
 }
 
 pub async fn a_limited_method_holds_up_no_other(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_method_concurrency("Echo", "Echo", 2)).await;
+    let scene = PoolServer::with(over, |server| server.max_method_concurrency("Echo", "Echo", 2)).await;
     let calls = scene.start_both(200, &request(Block, 0));
     until("two block, and the others wait", || {
         (scene.state.blocked.load(SeqCst), scene.server.stats().queued) == (2, 198)
@@ -56,7 +54,7 @@ pub async fn a_limited_method_holds_up_no_other(over: &'static Over) {
 /// To the server, a client that sends all this at once looks like one that wants to fill its memory.
 pub async fn a_flood_of_calls_without_a_place_meets_backpressure(over: &'static Over) {
     for (calls, len, most_queued) in [(1300, 0, 1025), (100, 100_000, 11)] {
-        let scene = Scene::with(over, |server| server.max_concurrency(1).max_running_bytes(1 << 20)).await;
+        let scene = PoolServer::with(over, |server| server.max_concurrency(1).max_running_bytes(1 << 20)).await;
         let blocking = EchoRequest { payload: vec![0; len].into(), ..request(Block, 0) };
         let all: Vec<_> = (0..calls).map(|_| scene.start(blocking.clone())).collect();
         until("the queue is full", || {
@@ -71,7 +69,7 @@ pub async fn a_flood_of_calls_without_a_place_meets_backpressure(over: &'static 
 
 /// The limit has room for two of the messages, which are small before decompression.
 pub async fn compressed_requests_wait_for_memory(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_running_bytes(5 << 20)).await;
+    let scene = PoolServer::with(over, |server| server.max_running_bytes(5 << 20)).await;
     let blocking = EchoRequest { payload: vec![0; 2 << 20].into(), ..request(Block, 0) };
     let start = |_| tokio::spawn(scene.client.echo(blocking.clone()).compress(CompressType::Snappy).into_future());
     let calls = (0..12).map(start).collect();

@@ -7,17 +7,15 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all};
+use testkit::{scale::scaled, wait::until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ucrpc::{Code, CompressType, Deadline, ServerInterceptor, Streaming};
 
-use super::service::{Scene, Step::*, WORKERS, is_from_pool, request};
-use crate::{
-    case::{EchoRequest, Over},
-    serving::until,
-};
+use super::service::{PoolServer, Step::*, WORKERS, is_from_pool, request};
+use crate::case::{EchoRequest, Over};
 
 pub async fn blocked_handlers_delay_no_other_call_of_their_connection(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     let blocked = scene.start_both(8, &request(Block, 0));
     scene.until_blocked(8).await;
     for _ in 0..100 {
@@ -29,7 +27,7 @@ pub async fn blocked_handlers_delay_no_other_call_of_their_connection(over: &'st
 }
 
 pub async fn handlers_that_block_after_an_await_delay_no_other_call(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     scene.until_in_place().await;
     while !is_from_pool(&scene.client.echo(request(AwaitAndWork, 5)).await.unwrap()) {}
     let blocked = scene.start_both(8, &request(AwaitAndBlock, 1));
@@ -39,7 +37,7 @@ pub async fn handlers_that_block_after_an_await_delay_no_other_call(over: &'stat
 }
 
 pub async fn a_method_moves_to_the_pool_and_returns_by_itself(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     assert!(is_from_pool(&scene.client.echo(request(Work, 0)).await.unwrap()), "nothing is known of the method");
     for _ in 0..2 {
         scene.until_in_place().await;
@@ -51,7 +49,7 @@ pub async fn a_method_moves_to_the_pool_and_returns_by_itself(over: &'static Ove
 }
 
 pub async fn a_waiting_handler_moves_when_its_method_turns_slow(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     let mut waiting = Vec::new();
     // A busy machine can send the method back to the pool at any time, so this goes on until a call has started in place.
     loop {
@@ -76,7 +74,7 @@ pub async fn a_waiting_handler_moves_when_its_method_turns_slow(over: &'static O
 /// so this goes on until that has not happened.
 pub async fn a_waiting_handler_returns_when_its_method_turns_quick(over: &'static Over) {
     loop {
-        let scene = Scene::new(over).await;
+        let scene = PoolServer::new(over).await;
         let waiting = scene.start_both(2, &request(Await, 0));
         until("both have started", || scene.state.started.load(SeqCst) == 2).await;
         assert_eq!(scene.server.stats().pooled, 2);
@@ -101,7 +99,7 @@ impl ServerInterceptor for Shortens {
 }
 
 pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
     let mut blocked = scene.start_both(WORKERS, &request(Block, 0));
     scene.until_blocked(WORKERS).await;
     let of_brpc = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
@@ -139,7 +137,8 @@ impl ServerInterceptor for Delays {
 }
 
 pub async fn a_call_that_a_worker_found_expired_frees_its_place_while_all_workers_block(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(1).all_methods_blocking(true).interceptor(Delays)).await;
+    let scene =
+        PoolServer::with(over, |server| server.max_workers(1).all_methods_blocking(true).interceptor(Delays)).await;
     let marked =
         |name| tokio::spawn(scene.client.echo(request(Work, 0)).metadata(name, "").max_attempts(1).into_future());
 
@@ -157,7 +156,7 @@ pub async fn a_call_that_a_worker_found_expired_frees_its_place_while_all_worker
 }
 
 pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS)).await;
     let blocked: Vec<_> = (0..WORKERS).map(|_| scene.start(request(Block, 0))).collect();
     scene.until_blocked(WORKERS).await;
     let queued: Vec<_> = (0..5).map(|_| scene.start(request(Work, 0))).collect();
@@ -177,7 +176,7 @@ pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Ov
 
 /// The other method is new, so it runs on the pool too. In one queue for all, it would come last.
 pub async fn a_flood_of_one_method_delays_another_only_until_a_worker_is_free(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS)).await;
     let mut calls = scene.start_both(WORKERS - 1, &request(Block, 0));
     scene.until_blocked(WORKERS - 1).await;
     let flood: Vec<_> = (0..500).map(|_| scene.start(request(Work, 20))).collect();
@@ -197,7 +196,7 @@ async fn page(port: u16, path: &'static str) -> String {
 }
 
 pub async fn the_pages_show_a_pool_that_is_stuck(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS)).await;
     let (port, all) = (scene.server.address().host_port().unwrap().port, WORKERS);
     let mut blocked = scene.start_both(all - 1, &request(Block, 0));
     scene.until_blocked(all - 1).await;
@@ -227,7 +226,7 @@ fn text(len: usize) -> Bytes {
 }
 
 pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
     let large = EchoRequest { payload: text(300_000), ..request(Compress, 0) };
     // With all workers blocked, the requests cannot even be decompressed. The frame behind them is read all the same.
     let blocked = scene.start_both(WORKERS, &request(Block, 0));
@@ -251,7 +250,7 @@ pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) 
 }
 
 pub async fn a_panic_on_the_pool_fails_only_its_call(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(WORKERS)).await;
     for call in scene.start_both(2 * WORKERS, &request(Panic, 1)) {
         assert_eq!(call.await.unwrap().unwrap_err().code(), Code::EINTERNAL);
     }
@@ -264,8 +263,8 @@ pub async fn a_panic_on_the_pool_fails_only_its_call(over: &'static Over) {
 /// With `UCRPC_LONG`, this is the soak of the pool. The method is slow and quick by turns, and callers drop calls or give them
 /// too little time.
 pub async fn calls_of_all_kinds_end_once_with_the_right_bytes(over: &'static Over) {
-    let time = Duration::from_secs(if std::env::var_os("UCRPC_LONG").is_some() { 60 } else { 2 });
-    let scene = Scene::with(over, |server| server.measure_latency(true).interceptor(Shortens)).await;
+    let time = Duration::from_secs(scaled(2, 60));
+    let scene = PoolServer::with(over, |server| server.measure_latency(true).interceptor(Shortens)).await;
     let (begun, block) = (Instant::now(), text(1 << 20));
     let caller = async |seed| {
         let mut random = fastrand::Rng::with_seed(seed);

@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::TryStreamExt;
+use testkit::wait::until;
 use tokio::task::JoinHandle;
 use ucrpc::{CallContext, Channel, CompressType, Response, Server, ServerBuilder, Status, Streaming};
 use ucrpc_http::{GrpcChannel, Http};
@@ -19,7 +20,7 @@ use crate::{
         echo_client::EchoClient,
         echo_server::{Echo, EchoServer},
     },
-    serving::{LONG, connect, until},
+    serving::{LONG, connect},
 };
 
 /// What `Echo` does before it answers. It travels in `fail_with`.
@@ -159,14 +160,14 @@ impl Echo for Service {
 pub type Call = JoinHandle<Result<Response<EchoResponse>, Status>>;
 
 /// A server, and one connection in each protocol.
-pub struct Scene {
+pub struct PoolServer {
     pub server: Server,
     pub state: Arc<State>,
     pub client: EchoClient<Channel>,
     pub grpc: EchoClient<GrpcChannel>,
 }
 
-impl Scene {
+impl PoolServer {
     pub async fn new(over: &Over) -> Self {
         Self::with(over, |server| server).await
     }

@@ -3,17 +3,18 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use testkit::wait::until;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use ucrpc::{Server, ServerBuilder, Streaming};
 
-use super::service::{Scene, Step::*, cores, is_from_pool, request};
+use super::service::{PoolServer, Step::*, cores, is_from_pool, request};
 use crate::case::Over;
-use crate::serving::{LONG, until};
+use crate::serving::LONG;
 
 /// The first call stands for one that holds a lock across an await.
 pub async fn the_pool_grows_for_handlers_that_wait_for_another_call(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     let mut calls = vec![scene.start(request(AwaitAndOpen, 0))];
     until("it has started", || scene.state.started.load(SeqCst) == 1).await;
 
@@ -27,7 +28,7 @@ pub async fn the_pool_grows_for_handlers_that_wait_for_another_call(over: &'stat
 }
 
 pub async fn a_full_pool_has_threads_for_other_methods_and_resumed_handlers(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.max_workers(32).all_methods_blocking(true)).await;
+    let scene = PoolServer::with(over, |server| server.max_workers(32).all_methods_blocking(true)).await;
     let mut calls = vec![scene.start(request(AwaitAndOpen, 0))];
     until("it has started", || scene.state.started.load(SeqCst) == 1).await;
 
@@ -43,8 +44,8 @@ pub async fn a_full_pool_has_threads_for_other_methods_and_resumed_handlers(over
 }
 
 pub async fn a_method_that_is_declared_blocking_never_runs_in_place(over: &'static Over) {
-    let one = Scene::with(over, |server| server.blocking_method("Echo", "Echo")).await;
-    let all = Scene::with(over, |server| server.all_methods_blocking(true)).await;
+    let one = PoolServer::with(over, |server| server.blocking_method("Echo", "Echo")).await;
+    let all = PoolServer::with(over, |server| server.all_methods_blocking(true)).await;
     stays_on_the_pool(&one).await;
     stays_on_the_pool(&all).await;
 
@@ -55,7 +56,7 @@ pub async fn a_method_that_is_declared_blocking_never_runs_in_place(over: &'stat
 }
 
 pub async fn the_pool_does_not_grow_for_handlers_that_compute(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     let width = cores() + 8;
     let mut calls = Vec::new();
     for started in 1..=width {
@@ -75,7 +76,7 @@ pub async fn the_pool_does_not_grow_for_handlers_that_compute(over: &'static Ove
 
 pub async fn a_graceful_stop_waits_for_a_handler_whose_caller_has_gone(over: &'static Over) {
     let check = async |settings: fn(ServerBuilder) -> ServerBuilder, grace| {
-        let scene = Scene::with(over, settings).await;
+        let scene = PoolServer::with(over, settings).await;
         let call = scene.start(request(Block, 0));
         scene.until_blocked(1).await;
         call.abort();
@@ -99,7 +100,7 @@ pub async fn a_graceful_stop_waits_for_a_handler_whose_caller_has_gone(over: &'s
 /// The server's only dispatcher also has its timers.
 pub async fn a_stuck_dispatcher_does_not_prevent_a_shutdown(over: &'static Over) {
     let dispatcher = ucrpc::Dispatcher::spawn(ucrpc::DispatcherConfig::default()).unwrap();
-    let scene = Scene::with(over, |server| server.on(&dispatcher)).await;
+    let scene = PoolServer::with(over, |server| server.on(&dispatcher)).await;
     let calls = async {
         loop {
             scene.burst(BlockInPlace).await;
@@ -115,12 +116,12 @@ pub async fn a_stuck_dispatcher_does_not_prevent_a_shutdown(over: &'static Over)
 }
 
 pub async fn a_method_that_has_used_a_blocking_function_stays_on_the_pool(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     scene.client.echo(request(BlockingNext, 0)).await.unwrap();
     stays_on_the_pool(&scene).await;
 }
 
-async fn stays_on_the_pool(scene: &Scene) {
+async fn stays_on_the_pool(scene: &PoolServer) {
     for _ in 0..12 {
         scene.burst(Nothing).await;
     }
@@ -131,7 +132,7 @@ async fn stays_on_the_pool(scene: &Scene) {
 pub async fn a_flood_of_a_limited_method_gets_no_other_refused(over: &'static Over) {
     const TIMEOUT: Duration = Duration::from_millis(1000);
 
-    let scene = Scene::with(over, |server| server.max_method_concurrency("Echo", "Echo", 2)).await;
+    let scene = PoolServer::with(over, |server| server.max_method_concurrency("Echo", "Echo", 2)).await;
     let flood = async {
         let mut ticks = tokio::time::interval(Duration::from_millis(8));
         loop {

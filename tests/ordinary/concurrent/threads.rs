@@ -3,18 +3,15 @@
 use std::process::Command;
 
 use futures_util::future::join_all;
-use testkit::child::CHILD;
+use testkit::{child::CHILD, wait::until};
 use ucrpc::{Channel, Server, WaitPolicy, raw::Place};
 
-use super::service::{Scene, Step::*, cores, is_from_pool, request};
-use crate::{
-    case::Over,
-    serving::{connect, until},
-};
+use super::service::{PoolServer, Step::*, cores, is_from_pool, request};
+use crate::{case::Over, serving::connect};
 
 /// The case ends only if its runtime can shut down afterwards.
 pub async fn handlers_on_the_pool_use_the_applications_runtime(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     assert!(is_from_pool(&scene.client.echo(request(UseRuntime, 1)).await.unwrap()));
 }
 
@@ -24,7 +21,7 @@ fn worker_threads() -> usize {
 }
 
 pub async fn the_threads_of_a_pool_end_with_its_server(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PoolServer::new(over).await;
     assert_eq!(scene.server.stats().workers, 1, "the others start on demand");
     let blocked = scene.start_both(5, &request(Block, 0));
     scene.until_blocked(5).await;
@@ -36,7 +33,7 @@ pub async fn the_threads_of_a_pool_end_with_its_server(over: &'static Over) {
 
 /// With at most four cores, there are no additional dispatchers. The step `cores` runs this in a guest with eight.
 pub async fn a_server_uses_as_many_threads_as_there_are_cores(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.measure_latency(true)).await;
+    let scene = PoolServer::with(over, |server| server.measure_latency(true)).await;
     let (monitor, first) = (scene.server.monitor(), cores().min(4));
     let blocked = (0..cores()).map(|_| scene.start(request(Block, 0))).collect();
     scene.until_blocked(cores()).await;

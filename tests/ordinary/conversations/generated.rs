@@ -10,13 +10,13 @@ use ucrpc::Tls;
 use super::draw::session;
 use super::plan::Session;
 use super::round::Harm;
-use super::scene::{Scene, has_sides};
+use super::scene::{PlannedPair, has_sides};
 use crate::case::{Over, TCP};
 
 impl Session {
     /// Returns the number of its conversations.
     async fn run(&self, over: &'static Over, tls: Option<&Tls>) -> usize {
-        let mut scene = Scene::with(over, tls, self.settings).await;
+        let mut scene = PlannedPair::with(over, tls, self.settings).await;
         let (mut conversations, mut harm) = (0, Harm::None);
         for round in &self.rounds {
             harm = harm.max(round.harm());

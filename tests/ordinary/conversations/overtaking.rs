@@ -2,14 +2,15 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use testkit::wait::until;
 use ucrpc::Code;
 
 use super::party::{End, Party};
 use super::plan::{Kind, Leader, Settings, Windows};
 use super::play::PAUSE;
-use super::scene::Scene;
+use super::scene::PlannedPair;
 use crate::case::Over;
-use crate::serving::{LONG, until};
+use crate::serving::LONG;
 use crate::sides::scene::content;
 
 /// The streams in which one party can end both directions while the other one still writes.
@@ -19,7 +20,7 @@ const CLOSING: [(Kind, Leader); 3] =
 const TAIL: [usize; 3] = [200_000, 10, 40_000];
 
 /// Returns the leader and the follower of a new stream.
-async fn open(scene: &Scene, (kind, leader): (Kind, Leader)) -> (Party, Party) {
+async fn open(scene: &PlannedPair, (kind, leader): (Kind, Leader)) -> (Party, Party) {
     let (index, server) = scene.expect();
     let client = scene.call(index, kind, 0, LONG, false).await.unwrap();
     let server = server.await.unwrap();
@@ -27,7 +28,7 @@ async fn open(scene: &Scene, (kind, leader): (Kind, Leader)) -> (Party, Party) {
 }
 
 /// Lets the leader send the tail and end the stream, while the side connection passes nothing. Returns the other party.
-async fn hold_tail(scene: &Scene, shape: (Kind, Leader), end: End) -> Party {
+async fn hold_tail(scene: &PlannedPair, shape: (Kind, Leader), end: End) -> Party {
     let (mut leader, follower) = open(scene, shape).await;
 
     scene.proxy.holds.send_replace(true);
@@ -41,7 +42,7 @@ async fn hold_tail(scene: &Scene, shape: (Kind, Leader), end: End) -> Party {
     follower
 }
 
-async fn read_tail(scene: &Scene, mut follower: Party, end: End) {
+async fn read_tail(scene: &PlannedPair, mut follower: Party, end: End) {
     scene.proxy.holds.send_replace(false);
     for len in TAIL {
         assert!(follower.reader.next().await.unwrap().unwrap() == content(len, len));
@@ -54,7 +55,7 @@ async fn read_tail(scene: &Scene, mut follower: Party, end: End) {
 pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'static Over) {
     for shape in CLOSING {
         for end in [End::Finish, End::Drop] {
-            let scene = Scene::new(over).await;
+            let scene = PlannedPair::new(over).await;
             let mut follower = hold_tail(&scene, shape, end).await;
 
             assert!(follower.writer.send("ok".into()).await);
@@ -66,7 +67,7 @@ pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'stat
 
 pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'static Over) {
     for shape in CLOSING {
-        let scene = Scene::new(over).await;
+        let scene = PlannedPair::new(over).await;
         let follower = hold_tail(&scene, shape, End::Finish).await;
 
         let reading = async {
@@ -81,7 +82,7 @@ pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'stati
 pub async fn a_graceful_stop_does_not_cut_off_the_end_of_a_stream_behind_a_full_queue(over: &'static Over) {
     let narrow = Windows { frames: Some(1), ..Windows::default() };
     let settings = Settings { client_windows: narrow, server_windows: narrow, is_native: true, ..Settings::default() };
-    let scene = Scene::with(over, None, settings).await;
+    let scene = PlannedPair::with(over, None, settings).await;
     let (mut leader, mut follower) = open(&scene, (Kind::Bytes, Leader::Client)).await;
 
     let talking = async {
@@ -102,7 +103,7 @@ pub async fn a_graceful_stop_does_not_cut_off_the_end_of_a_stream_behind_a_full_
 
 /// The client does not know the server's id of the stream yet, and the call is over before its cancellation arrives.
 pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = PlannedPair::new(over).await;
     scene.proxy.delays.lock().unwrap().main.down = 100;
 
     let (index, server) = scene.expect();
@@ -118,7 +119,7 @@ pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Ove
 /// The fence of a second stream, which wants to leave the main connection meanwhile, must not count for the first.
 pub async fn a_stream_whose_messages_become_small_returns_in_order(over: &'static Over) {
     let check = async |leader| {
-        let scene = Scene::new(over).await;
+        let scene = PlannedPair::new(over).await;
         let (mut first, mut follower) = open(&scene, (Kind::Bytes, leader)).await;
         let (mut second, _reader) = open(&scene, (Kind::Bytes, leader)).await;
         // The frame that announces the window comes before the second message, and so before the pause.

@@ -9,7 +9,7 @@ use ucrpc::Status;
 
 use super::party::{End, Party};
 use super::plan::{Conversation, Disturbance, Kind, Leader};
-use super::scene::Scene;
+use super::scene::PlannedPair;
 use super::service::Expected;
 use crate::serving::LONG;
 use crate::sides::scene::content;
@@ -103,7 +103,7 @@ impl Conversation {
     }
 
     /// Makes an announced call, and plays its client.
-    pub async fn call(&self, scene: &Scene, call: &Expected) -> Seen {
+    pub async fn call(&self, scene: &PlannedPair, call: &Expected) -> Seen {
         let deadline = if let Some(Disturbance::Deadline(time)) = self.disturbance { time } else { LONG };
         let patience = async {
             if let Some(Disturbance::CancelsLate(_)) = self.disturbance {

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use rustix::process::{Resource, getrlimit, setrlimit};
+use testkit::wait::{Wait, holds};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use ucrpc::Server;
@@ -21,7 +22,7 @@ use super::model::Model;
 use super::party::Party;
 use super::plan::{Leader, Limit, Round, Trouble};
 use super::play::Seen;
-use super::scene::{PATIENCE, Scene};
+use super::scene::{PATIENCE, PlannedPair};
 use super::service::{Disk, Expected};
 use crate::serving::LONG;
 use crate::sides::life::occupy_descriptors;
@@ -40,12 +41,8 @@ pub enum Harm {
     Broken,
 }
 
-async fn until(what: &str, scene: &Scene, is_so: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !is_so() {
-        assert!(began.elapsed() < PATIENCE, "it does not happen that {what}: {:?}", scene.server.stats());
-        sleep(began.elapsed() / 4).await;
-    }
+async fn until(what: &str, scene: &PlannedPair, is_so: impl Fn() -> bool) {
+    Wait::up_to(PATIENCE).until(what, || holds(is_so(), || scene.server.stats())).await;
 }
 
 /// A conversation in progress.
@@ -59,7 +56,7 @@ struct Running<'a> {
 }
 
 impl Running<'_> {
-    async fn run(&self, scene: &Scene) {
+    async fn run(&self, scene: &PlannedPair) {
         let (client_ends, client_ended) = oneshot::channel::<()>();
         let (plan, call) = (self.model.plan.clone(), self.call.clone());
         let mut party = self.party.take().unwrap();
@@ -89,7 +86,7 @@ impl Running<'_> {
 }
 
 /// Waits for all that must happen although the disk of `method` hangs. So many handlers had started in `earlier` rounds.
-async fn outlast_disk(scene: &Scene, all: &[Running<'_>], method: &str, earlier: usize) {
+async fn outlast_disk(scene: &PlannedPair, all: &[Running<'_>], method: &str, earlier: usize) {
     let is_done = |it: &Running<'_>| !it.has_client.get() || it.model.may_wait_for(method);
     until("calls end that need not wait for the disk", scene, || all.iter().all(is_done)).await;
 
@@ -105,7 +102,7 @@ async fn outlast_disk(scene: &Scene, all: &[Running<'_>], method: &str, earlier:
     }
 }
 
-async fn until_empty(scene: &Scene) {
+async fn until_empty(scene: &PlannedPair) {
     until("all handlers are dropped", scene, || !scene.service.has_handlers()).await;
 
     let is_empty = || {
@@ -138,7 +135,7 @@ impl Round {
         self.conversations[0].0.kind.method()
     }
 
-    fn announce(&self, scene: &Scene, disk: &Arc<Disk>) -> Vec<Running<'_>> {
+    fn announce(&self, scene: &PlannedPair, disk: &Arc<Disk>) -> Vec<Running<'_>> {
         let mut all = Vec::new();
         for plan in self.conversations.iter().flat_map(|(plan, copies)| vec![plan; *copies]) {
             let disk = if plan.kind.method() == self.method() { disk.clone() } else { Arc::default() };
@@ -156,7 +153,7 @@ impl Round {
     }
 
     /// Returns the server's successor, if there is one.
-    async fn make_trouble(&self, scene: &Scene, disk: &Disk) -> Option<Server> {
+    async fn make_trouble(&self, scene: &PlannedPair, disk: &Disk) -> Option<Server> {
         let trouble = self.trouble?;
         let planned: usize = self.conversations.iter().map(|(plan, copies)| (1 + plan.messages.len()) * copies).sum();
         let mut arrivals = scene.service.arrivals.subscribe();
@@ -181,7 +178,7 @@ impl Round {
     }
 
     /// Runs the conversations and the trouble to their ends.
-    async fn play(&self, scene: &mut Scene) -> Vec<Running<'_>> {
+    async fn play(&self, scene: &mut PlannedPair) -> Vec<Running<'_>> {
         *scene.proxy.delays.lock().unwrap() = self.delays;
         let earlier = scene.service.started();
         let hangs = self.hangs && scene.settings.blocking.is_some();
@@ -218,7 +215,7 @@ impl Round {
     }
 
     /// Plays the round until its side connections have closed.
-    async fn play_in_scarcity(&self, scene: &mut Scene) -> Vec<Running<'_>> {
+    async fn play_in_scarcity(&self, scene: &mut PlannedPair) -> Vec<Running<'_>> {
         let (began, limit) = (Instant::now(), getrlimit(Resource::Nofile));
         let most = occupy_descriptors(80);
 
@@ -234,7 +231,7 @@ impl Round {
     }
 
     /// Returns the number of its conversations.
-    pub async fn run(&self, scene: &mut Scene, harm: Harm) -> usize {
+    pub async fn run(&self, scene: &mut PlannedPair, harm: Harm) -> usize {
         let connects = scene.client.caller().stats().connects;
         let all = match self.trouble {
             Some(Trouble::Scarcity) => self.play_in_scarcity(scene).await,

@@ -83,7 +83,7 @@ fn serve(over: &Over, tls: Option<&Tls>, settings: Settings, service: Service) -
     server.listen(over.listen).start().unwrap()
 }
 
-pub struct Scene {
+pub struct PlannedPair {
     pub server: Server,
     pub proxy: Arc<Proxy>,
     pub client: EchoClient,
@@ -97,13 +97,13 @@ pub struct Scene {
     attachments: Arc<()>,
 }
 
-impl Drop for Scene {
+impl Drop for PlannedPair {
     fn drop(&mut self) {
         self.proxy.close();
     }
 }
 
-impl Scene {
+impl PlannedPair {
     /// With a concurrent server, the side connection is open.
     pub async fn new(over: &'static Over) -> Self {
         Self::with(over, None, Settings::default()).await
@@ -133,7 +133,8 @@ impl Scene {
         channel.connected().await.unwrap();
         assert_eq!(channel.transports(), [over.transport]);
 
-        let (client, tls) = (EchoClient::new(channel), tls.cloned());
+        let client = EchoClient::new(channel);
+        let tls = tls.cloned();
         let mut scene =
             Self { server, proxy, client, service, settings, over, tls, stranger, attachments: Arc::default() };
         if settings.first_side == FirstSide::IsOpen {

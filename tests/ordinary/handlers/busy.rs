@@ -13,7 +13,7 @@ use std::{
 
 use ucrpc::{Channel, Code, Dispatcher, DispatcherConfig, Streaming, transport::spawn_local};
 
-use super::service::{BEYOND_KEEPALIVE, LONG, block_on, connect, open_stream, request, server, until};
+use super::service::{BEYOND_KEEPALIVE, LONG, PATIENTLY, block_on, connect, open_stream, request, server};
 use crate::case::{EchoRequest, Over, echo_client::EchoClient};
 
 const MS: Duration = Duration::from_millis(1);
@@ -39,7 +39,7 @@ pub async fn a_blocked_dispatcher_keeps_its_clients_and_gets_new_ones(over: &'st
     let (caller, other) = (connect(over, channel()).await, connect(over, channel()).await);
     let stream = open_stream(&other).await;
     let blocking: Vec<_> = (0..blocks).map(|_| caller.echo(request("block")).into_future()).collect();
-    until(|| BLOCKS.load(SeqCst)).await;
+    PATIENTLY.until("the handler blocks", || BLOCKS.load(SeqCst)).await;
     let new = channel().timeout(LONG).connect().await.unwrap();
     IS_SERVED.store(true, SeqCst);
     EchoClient::new(new).echo(request("new")).await.unwrap();
@@ -70,7 +70,7 @@ pub async fn slow_handlers_let_other_clients_in(over: &'static Over) {
     let slow = || caller.echo(EchoRequest { sleep_ms: 300, ..request("slow") }).into_future();
     let calls: Vec<_> = (0..CALLS).map(|_| slow()).collect();
     // By now, all have been woken.
-    until(|| WORKED.load(SeqCst) >= 10).await;
+    PATIENTLY.until("ten calls have been handled", || WORKED.load(SeqCst) >= 10).await;
     let before = WORKED.load(SeqCst);
     other.echo(request("other")).await.unwrap();
     let waited_for = WORKED.load(SeqCst) - before;

@@ -14,7 +14,7 @@ use tokio::{
 };
 use ucrpc::{Channel, RetryOn, RetryPolicy, Server, transport::Dispatcher};
 
-use super::service::{LONG, open_stream, request, server, until};
+use super::service::{LONG, PATIENTLY, open_stream, request, server};
 use crate::case::{Over, TCP, echo_client::EchoClient};
 
 /// Longer than any gap between frequent heartbeats.
@@ -102,10 +102,10 @@ pub async fn an_idle_client_notices_a_forgotten_flow_before_its_next_call(over: 
     assert!(proxied.silence() < SILENCE, "the heartbeat has stopped");
 
     // Directly after an exchange, the client owes no answer that would close the flow.
-    until(|| (100..400).contains(&proxied.silence().as_millis())).await;
+    PATIENTLY.until("an exchange has just ended", || (100..400).contains(&proxied.silence().as_millis())).await;
     let forgotten = Instant::now();
     proxied.forget();
-    until(|| proxied.client.caller().connection_infos().is_empty()).await;
+    PATIENTLY.until("the client notices", || proxied.client.caller().connection_infos().is_empty()).await;
     assert!(forgotten.elapsed() < Duration::from_secs(30), "only the slow heartbeat has noticed it");
     proxied.client.echo(request("")).await.unwrap();
 }
@@ -120,7 +120,7 @@ pub async fn calls_outlive_a_flow_that_was_forgotten_during_a_rest(over: &'stati
     });
     let server = server.start().unwrap();
     let all = join_all((0..4).map(|_| Proxied::new(&server))).await;
-    until(|| all.iter().all(|proxied| proxied.silence() > SILENCE)).await;
+    PATIENTLY.until("all connections rest", || all.iter().all(|proxied| proxied.silence() > SILENCE)).await;
     let [intact, calling, streaming, idle] = &all[..] else { unreachable!() };
 
     calling.forget();

@@ -17,8 +17,7 @@ use ucrpc::{
 
 use super::{
     flows::crowd,
-    paused::{resume, stop},
-    service::{BEYOND_KEEPALIVE, LONG, connect, open_stream, request, server, until},
+    service::{BEYOND_KEEPALIVE, LONG, PATIENTLY, connect, open_stream, request, server},
 };
 use crate::case::{EchoRequest, ON_RUNTIME, Over, Peer, echo_client::EchoClient, parent_line};
 
@@ -111,7 +110,7 @@ pub async fn idle_connections_rest(over: &'static Over) {
         let connections = pair.server.stats().connections;
         let slow = EchoRequest { sleep_ms: LONG.as_millis() as u32, ..request("") };
         let _call = pair.client.echo(slow).timeout(LONG).into_future();
-        until(|| pair.server.stats().running == 1).await;
+        PATIENTLY.until("the handler runs", || pair.server.stats().running == 1).await;
         assert!(pair.both_work().await, "nobody watches the peer of a call");
         assert_eq!(pair.server.stats().connections, connections);
     };
@@ -139,10 +138,10 @@ pub async fn a_call_after_a_rest_notices_a_stopped_server(over: &'static Over) {
     let (mut server, on) = (Peer::start(over.name, "stoppable_server"), dispatcher());
     let client = connect(over, Channel::builder(server.read_line()).on(&on)).await;
     until_it_rests(&on).await;
-    stop(&server);
+    server.pause();
     let call = client.echo(request("")).into_future();
-    until(|| client.caller().health()[0].is_paused).await;
-    resume(&server);
+    PATIENTLY.until("the server counts as paused", || client.caller().health()[0].is_paused).await;
+    server.resume();
     call.await.unwrap();
 }
 
@@ -177,7 +176,7 @@ pub async fn a_stopped_idle_client_does_not_delay_a_shutdown(over: &'static Over
         if rests {
             until_it_rests(&on).await;
         }
-        clients.iter().for_each(stop);
+        clients.iter().for_each(|client| client.pause());
         timeout(SOON, server.shutdown(LONG)).await.expect("the server waits for a stopped client");
     };
     join(check(true), check(false)).await;
@@ -197,12 +196,12 @@ pub async fn a_shutdown_loses_no_response_of_a_stopped_client(over: &'static Ove
         });
         let server = server.on(dispatcher()).start().unwrap();
         let mut client = spawn_client(over, &address(scheme, &server), len);
-        until(|| has_begun.load(SeqCst)).await;
-        stop(&client);
+        PATIENTLY.until("the handler has begun", || has_begun.load(SeqCst)).await;
+        client.pause();
         is_stopped.store(true, SeqCst);
         let resumed = async {
             sleep(BEYOND_KEEPALIVE + WINDOW).await;
-            resume(&client);
+            client.resume();
         };
         join(server.shutdown(LONG), resumed).await;
         assert_eq!(client.read_line(), "answered", "{len} bytes over {scheme}");
@@ -215,9 +214,9 @@ pub async fn a_shutdown_loses_no_response_of_a_stopped_client(over: &'static Ove
 pub async fn frames_for_a_stopped_server_cause_few_wake_ups(over: &'static Over) {
     let (mut server, on) = (Peer::start(over.name, "stoppable_server"), dispatcher());
     let client = connect(over, Channel::builder(server.read_line()).on(&on)).await;
-    stop(&server);
+    server.pause();
     let calls: Vec<_> = (0..1000).map(|_| client.echo(request("")).attachment(vec![7; 6000]).into_future()).collect();
-    until(|| client.caller().health()[0].is_paused).await;
+    PATIENTLY.until("the server counts as paused", || client.caller().health()[0].is_paused).await;
     let began = Instant::now();
     loop {
         let (before, since) = (on.stats().arm_ucx_busy, Instant::now());
@@ -228,7 +227,7 @@ pub async fn frames_for_a_stopped_server_cause_few_wake_ups(over: &'static Over)
         }
         assert!(began.elapsed() < SOON, "it asks UCX {per_second:.0} times a second");
     }
-    resume(&server);
+    server.resume();
     for call in calls {
         call.await.unwrap();
     }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, TcpStream},
@@ -18,22 +17,8 @@ use ucrpc::{
     transport::{ConnectionConfig, Keepalive},
 };
 
-use super::service::{BEYOND_KEEPALIVE, LONG, connect, open_stream, request, server, until};
+use super::service::{BEYOND_KEEPALIVE, LONG, PATIENTLY, connect, open_stream, request, server};
 use crate::case::{EchoRequest, Over, Peer, echo_client::EchoClient, parent_line};
-
-fn pid(peer: &Peer) -> Pid {
-    Pid::from_raw(peer.pid() as i32).unwrap()
-}
-
-/// Returns when all threads of the process have stopped.
-pub(super) fn stop(peer: &Peer) {
-    kill_process(pid(peer), Signal::STOP).unwrap();
-    assert!(waitpid(Some(pid(peer)), WaitOptions::UNTRACED).unwrap().unwrap().1.stopped());
-}
-
-pub(super) fn resume(peer: &Peer) {
-    kill_process(pid(peer), Signal::CONT).unwrap();
-}
 
 /// Starts calls with more data than a connection's window and socket take. Returns a check that all of it comes back.
 fn flood(client: &EchoClient, sleep_ms: u32) -> impl Future<Output = Result<(), ucrpc::Status>> + use<> {
@@ -70,10 +55,10 @@ pub async fn calls_survive_a_stopped_server(over: &'static Over) {
     let (idle, full) =
         (connect(over, Channel::builder(&address)).await, connect(over, Channel::builder(&address)).await);
     let stream = open_stream(&idle).await;
-    stop(&server);
+    server.pause();
     let calls = flood(&full, 0);
     sleep(BEYOND_KEEPALIVE).await;
-    resume(&server);
+    server.resume();
     calls.await.unwrap();
     stream.await;
 }
@@ -93,10 +78,10 @@ pub async fn calls_survive_a_stopped_client(over: &'static Over) {
     let mut client = Peer::start(over.name, "stoppable_client");
     client.write_line(&server.address().to_string());
     has_worked.recv().await;
-    stop(&client);
+    client.pause();
     IS_STOPPED.store(true, SeqCst);
     sleep(BEYOND_KEEPALIVE).await;
-    resume(&client);
+    client.resume();
     assert_eq!(client.read_line(), "survived");
 }
 
@@ -134,14 +119,14 @@ pub async fn a_stopped_server_is_dropped_if_the_program_says_so(over: &'static O
     let strict = client(ConnectionConfig::default().keepalive(Keepalive::default())).await;
     let (idle, full) = (client(impatient()).await, client(impatient()).await);
     let stream = open_stream(&idle).await;
-    stop(&server);
+    server.pause();
     let (small, large) = tokio::join!(strict.echo(request("")).into_future(), flood(&full, 0));
     for (error, setting) in [(small.unwrap_err(), "keepalive"), (large.unwrap_err(), "pause_timeout")] {
         assert!(error.code() == Code::ETIMEDOUT && error.to_string().contains(setting), "{error}");
     }
     // This connection has been silent for as long, but the server holds nothing of it.
     sleep(Duration::from_secs(1)).await;
-    resume(&server);
+    server.resume();
     stream.await;
 }
 
@@ -163,17 +148,17 @@ pub async fn a_cluster_avoids_a_stopped_server(over: &'static Over) {
         let call = |client: &EchoClient, key: u32| client.echo(request("")).key(key.to_string()).repeatable(repeatable);
         clients.iter().flat_map(|(_, client)| (0..30).map(|key| call(client, key).into_future())).collect()
     };
-    stop(&stopped);
+    stopped.pause();
     let (moved, waiting) = (calls(true), calls(false));
     for call in moved {
         assert_eq!(call.await.unwrap().payload, "");
     }
     let knows = |channel: &Channel| channel.health().iter().any(|server| server.why.contains("paused"));
-    until(|| clients.iter().all(|(channel, _)| knows(channel))).await;
+    PATIENTLY.until("all channels know of the pause", || clients.iter().all(|(channel, _)| knows(channel))).await;
     for call in calls(false) {
         assert_eq!(call.await.unwrap().payload, "");
     }
-    resume(&stopped);
+    stopped.resume();
     let mut late = 0;
     for call in waiting {
         late += usize::from(call.await.unwrap().payload == "stoppable");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use testkit::wait::Wait;
 use ucrpc::{CallContext, Channel, ChannelBuilder, Server, ServerBuilder, Status, Streaming};
 
 use crate::case::{
@@ -79,9 +80,5 @@ pub async fn open_stream(client: &EchoClient) -> impl Future<Output = ()> + use<
     }
 }
 
-/// Waits until `is_so`. The end of the process limits that.
-pub async fn until(mut is_so: impl FnMut() -> bool) {
-    while !is_so() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
+/// Only the end of the case's process limits this.
+pub const PATIENTLY: Wait = Wait::up_to(Duration::MAX).every(Duration::from_millis(10));

@@ -6,12 +6,10 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::join_all};
+use testkit::wait::until;
 use ucrpc::{Bytes, CallContext, Channel, Status, Streaming};
 
-use crate::{
-    case::{EchoRequest, EchoResponse, echo_client::EchoClient, echo_server::Echo},
-    serving::until,
-};
+use crate::case::{EchoRequest, EchoResponse, echo_client::EchoClient, echo_server::Echo};
 
 /// Longer than a busy machine needs for any of the calls.
 const TIMEOUT: Duration = Duration::from_secs(60);

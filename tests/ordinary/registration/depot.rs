@@ -7,7 +7,8 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Signal, getpid, kill_process};
+use testkit::wait::Wait;
 use ucrpc::{
     Bytes, CallContext, Channel, Dispatcher, DispatcherConfig, MemoryRegion, RecvBuf, Server, Status, Streaming,
     transport::{ListenConfig, MemoryStats, spawn_local},
@@ -57,13 +58,7 @@ impl Counts {
     }
 }
 
-pub async fn wait_until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !is_done() {
-        assert!(Instant::now() < deadline, "waited in vain for {what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
+pub const PATIENTLY: Wait = Wait::up_to(PATIENCE).every(Duration::from_millis(2));
 
 /// The length of a transfer that is interrupted. Over TCP, it must not fit into the buffers of the sockets.
 pub fn late_len(over: &Over) -> usize {
@@ -249,7 +244,7 @@ impl Depot {
     }
 
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_raw(self.process.pid() as i32).expect("not 0"), signal).expect("the server exists");
+        self.process.signal(signal);
     }
 
     pub fn is_stopped(&self) -> bool {
@@ -258,7 +253,7 @@ impl Depot {
 
     /// Keeps the server running until `work` is done. It may not have stopped itself yet.
     pub async fn resume_for<T>(&self, work: impl Future<Output = T>) -> T {
-        let resume = wait_until("the server", || {
+        let resume = PATIENTLY.until("the server", || {
             self.signal(Signal::CONT);
             false
         });

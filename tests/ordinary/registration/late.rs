@@ -8,7 +8,7 @@ use ucrpc::{Code, MemoryRegion};
 
 use super::{
     bed::{PATIENCE, ask, pattern},
-    depot::{Depot, LARGE_PIECE, MARK, Receives, is_marked, late_len, wait_until},
+    depot::{Depot, LARGE_PIECE, MARK, PATIENTLY, Receives, is_marked, late_len},
 };
 use crate::case::{Over, SHM, VERBS};
 
@@ -28,7 +28,7 @@ pub async fn a_late_transfer_never_touches_a_range_that_is_back(over: &'static O
     let region = MemoryRegion::new(late_len(over)).expect("memory");
     let depot = Depot::start(over, 0, Receives::AtOnce).await;
     if over.name == VERBS.name {
-        wait_until("the registration", || region.is_registered()).await;
+        PATIENTLY.until("the registration", || region.is_registered()).await;
     }
     for end in [End::Dropped, End::Expired] {
         give_up_sending(&depot, &region, end).await;
@@ -82,7 +82,7 @@ async fn give_up_sending(depot: &Depot, region: &MemoryRegion, end: End) {
     let mut sent = region.take(0..region.size()).await.expect("inside");
     sent.copy_from_slice(&pattern(region.size(), 1));
     depot.signal(Signal::STOP);
-    wait_until("the server to stop", || depot.is_stopped()).await;
+    PATIENTLY.until("the server to stop", || depot.is_stopped()).await;
     let call = depot.echo(ask("compare")).attachment(sent.freeze());
     match end {
         End::Dropped => drop(call.into_future()),
@@ -108,7 +108,7 @@ async fn give_up_receiving(depot: &Depot, region: &MemoryRegion, (end, into): (E
         drop(depot.echo(ask("stop in a list")).timeout(timeout).receive_into_list(list).await);
     };
     let dropped = async {
-        wait_until("the server to stop", || depot.is_stopped()).await;
+        PATIENTLY.until("the server to stop", || depot.is_stopped()).await;
         tokio::time::sleep(Duration::from_millis(10) * round * round).await;
     };
     tokio::select! {

@@ -10,7 +10,7 @@ use ucrpc::{
 
 use super::{
     bed::{MIB, PATIENCE, ask, device_sends, pattern},
-    depot::{Counts, Depot, LARGE_PIECE, PIECE, Receives, wait_until},
+    depot::{Counts, Depot, LARGE_PIECE, PATIENTLY, PIECE, Receives},
 };
 use crate::case::{EchoRequest, Over, UCX, VERBS, echo_client::EchoClient};
 
@@ -21,7 +21,7 @@ const SIZES: [(usize, usize); 5] = [(16 << 10, 100), (64 << 10, 20), (1_100_000,
 
 async fn registered(over: &Over, region: &MemoryRegion) {
     if over.name == VERBS.name {
-        wait_until("the registration", || region.is_registered()).await;
+        PATIENTLY.until("the registration", || region.is_registered()).await;
     }
 }
 
@@ -57,7 +57,7 @@ pub async fn two_regions_exchange_attachments_without_a_copy(over: &'static Over
         drop(region.take(0..region.size()).await);
         let pinned = MemoryStats::now().pinned_bytes;
         drop(region);
-        wait_until("unpinned pages", || MemoryStats::now().pinned_bytes + 2 * MIB as u64 <= pinned).await;
+        PATIENTLY.until("unpinned pages", || MemoryStats::now().pinned_bytes + 2 * MIB as u64 <= pinned).await;
     }
 }
 

@@ -4,13 +4,14 @@ use std::{io::Write, net::TcpStream};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::{
     CallContext, Channel, Code, CompressType, Server, Status, Streaming,
     raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse},
 };
 
-use super::{LONG, connect, serve, until, work};
+use super::{LONG, connect, serve, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
 const BLOCK: usize = 1 << 20;

@@ -11,6 +11,7 @@ use std::{
 
 use futures_util::future::join_all;
 use prost::Message;
+use testkit::wait::until;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -24,7 +25,7 @@ use ucrpc::{
 };
 use ucrpc_http::{GrpcChannel, Http};
 
-use super::{LONG, serve, until, work};
+use super::{LONG, serve, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
 /// When a handler does its work.
@@ -148,7 +149,7 @@ async fn post(port: u16, request: EchoRequest, timeout: Duration) -> Result<(), 
 }
 
 /// A server with threads of its own, and its clients.
-struct Bed {
+struct LoadedServer {
     server: Server,
     place: Place,
     runtime: Option<Runtime>,
@@ -156,7 +157,7 @@ struct Bed {
     clients: Vec<Client>,
 }
 
-impl Bed {
+impl LoadedServer {
     /// `window` says how many requests of a connection fit into the server's receive window.
     async fn new(over: &Over, (kind, place, protocol): Setup, connections: usize, window: u32) -> Self {
         let listen = ListenConfig::default().connection(ConnectionConfig::default().recv_window_frames(window));
@@ -243,7 +244,7 @@ impl Bed {
     }
 }
 
-impl Drop for Bed {
+impl Drop for LoadedServer {
     fn drop(&mut self) {
         self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
     }
@@ -267,7 +268,7 @@ const SETUPS: [Setup; 7] = [
 /// neither those of the burst, nor one that comes after the first has failed.
 pub async fn a_burst_that_fits_its_timeouts_loses_nothing(over: &'static Over) {
     let check = async |setup| {
-        let bed = Bed::new(over, setup, 1, 1024).await;
+        let bed = LoadedServer::new(over, setup, 1, 1024).await;
         let late = async {
             until("the burst is under way", || bed.worked() > 3).await;
             bed.burst(1, |_| ms(4500)).await
@@ -282,7 +283,7 @@ pub async fn a_burst_that_fits_its_timeouts_loses_nothing(over: &'static Over) {
 
 pub async fn a_burst_that_fits_loses_nothing_after_one_that_did_not(over: &'static Over) {
     let check = async |setup| {
-        let bed = Bed::new(over, setup, 1, 1024).await;
+        let bed = LoadedServer::new(over, setup, 1, 1024).await;
         assert!(bed.burst(40, |_| ms(2800)).await.iter().any(Result::is_err));
         bed.burst(1, |_| LONG).await;
         until("the first burst has ended", || bed.server.stats().running == 0).await;
@@ -296,7 +297,7 @@ pub async fn a_burst_that_fits_loses_nothing_after_one_that_did_not(over: &'stat
 /// The method is known to be expensive, and so many of its calls run that they would never fit if they all worked. Some time out.
 pub async fn handlers_that_only_wait_are_not_refused(over: &'static Over) {
     let check = async |setup| {
-        let bed = Bed::new(over, setup, 1, 1024).await;
+        let bed = LoadedServer::new(over, setup, 1, 1024).await;
         let waiting = |ms| EchoRequest { payload: vec![0; ms].into(), ..EchoRequest::default() };
         bed.burst(2, |_| ms(1000)).await;
         let mut calls = Vec::new();
@@ -313,13 +314,14 @@ pub async fn handlers_that_only_wait_are_not_refused(over: &'static Over) {
 }
 
 pub async fn overload_is_seen_with_many_connections_and_small_windows(over: &'static Over) {
-    let check =
-        async |(connections, window)| Bed::new(over, SETUPS[0], connections, window).await.overload(|| true).await;
+    let check = async |(connections, window)| {
+        LoadedServer::new(over, SETUPS[0], connections, window).await.overload(|| true).await
+    };
     join_all([(48, 1024), (1, 16)].map(check)).await;
 }
 
 pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
-    let check = async |setup| Bed::new(over, setup, 1, 1024).await.overload(|| true).await;
+    let check = async |setup| LoadedServer::new(over, setup, 1, 1024).await.overload(|| true).await;
     let setups = [
         (WorksFirst, Place::Dispatcher, Grpc),
         (WorksFirst, Place::Tokio(2), Brpc),
@@ -333,7 +335,7 @@ pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
 
 /// Without a limit, each call that the server admits gets a thread at once, so none waits in the queue for long.
 pub async fn calls_whose_handlers_wait_for_each_other_queue_outside_of_them(over: &'static Over) {
-    let bed = Bed::new(over, (WorksAlone, Place::GrowingPool, Brpc), 1, 1024).await;
+    let bed = LoadedServer::new(over, (WorksAlone, Place::GrowingPool, Brpc), 1, 1024).await;
     let mut in_a_row = 0;
     let is_limited = || {
         let stats = bed.server.stats();
@@ -347,7 +349,7 @@ pub async fn calls_whose_handlers_wait_for_each_other_queue_outside_of_them(over
 /// waits for a refusal. The callers of gRPC give up long before the deadline that the server knows, as if they had queued.
 pub async fn overload_is_seen_over_http_and_when_callers_give_up(over: &'static Over) {
     let check = async |(protocol, work_ms, timeout): (Protocol, u32, Duration)| {
-        let bed = Bed::new(over, (YieldsFirst, Place::Dispatcher, protocol), 1, 1024).await;
+        let bed = LoadedServer::new(over, (YieldsFirst, Place::Dispatcher, protocol), 1, 1024).await;
         let (mut ticks, begun) = (tokio::time::interval(ms(work_ms.into()) / 3), Instant::now());
         let mut calls = VecDeque::new();
         loop {
@@ -367,7 +369,7 @@ pub async fn overload_is_seen_over_http_and_when_callers_give_up(over: &'static 
 
 /// The burst exceeds the limit of its connection, so calls still arrive after the others were dropped.
 pub async fn a_burst_loses_nothing_because_its_caller_drops_a_part(over: &'static Over) {
-    let bed = Bed::new(over, (WorksFirst, Place::Dispatcher, Grpc), 1, 1024).await;
+    let bed = LoadedServer::new(over, (WorksFirst, Place::Dispatcher, Grpc), 1, 1024).await;
     let mut calls: Vec<_> = (0..450).map(|_| bed.clients[0].call(working(4), LONG)).collect();
     until("the burst is under way", || bed.worked() > 50).await;
     calls.drain(150..250).for_each(|call| call.abort());

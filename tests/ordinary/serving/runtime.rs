@@ -14,13 +14,14 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all};
+use testkit::{scale::scaled, wait::until};
 use tokio::{
     runtime::{Builder, Handle},
     sync::{mpsc, oneshot},
 };
 use ucrpc::{CallContext, Code, Server, ServerBuilder, Status, Streaming, raw::Place};
 
-use super::{LONG, connect, serve, until};
+use super::{LONG, connect, serve};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
 /// The name of the threads that run the application's runtime.
@@ -125,7 +126,7 @@ pub async fn a_handler_on_the_runtime_shares_a_thread_with_the_task_it_awaits(ov
 
 /// With `UCRPC_LONG`, this is the soak of a loop that passes between workers and its thread.
 pub async fn a_server_on_the_runtime_answers_calls_of_all_kinds(over: &'static Over) {
-    let time = Duration::from_secs(if std::env::var_os("UCRPC_LONG").is_some() { 30 } else { 1 });
+    let time = Duration::from_secs(scaled(1, 30));
     for app in App::all() {
         let (server, client) = app.serve(over, Server::builder().measure_latency(true), &Arc::default()).await;
         let (begun, block) = (Instant::now(), Bytes::from_iter((0..1 << 20).map(|at| (at % 251) as u8)));

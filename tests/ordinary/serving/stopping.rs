@@ -2,12 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use testkit::wait::until;
 use ucrpc::{
     CallContext, Server, ServerBuilder, Status, Streaming,
     transport::{ConnectionConfig, Keepalive, ListenConfig},
 };
 
-use super::{LONG, connect, serve, until};
+use super::{LONG, connect, serve};
 use crate::case::{
     EchoRequest, EchoResponse, Over,
     echo_server::{Echo, EchoServer},

@@ -10,11 +10,12 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use testkit::wait::until;
 use ucrpc::{
     CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig,
 };
 
-use super::{LONG, connect, serve, until, work};
+use super::{LONG, connect, serve, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
 /// Counts the messages that it has made or taken.

@@ -8,9 +8,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use testkit::wait::until;
 use ucrpc::{CallContext, Code, Deadline, Dispatcher, DispatcherConfig, Server, ServerInterceptor, Status};
 
-use super::{connect, serve, until};
+use super::{connect, serve};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_server::Echo};
 
 /// Yields, and notes the waker of its task if that is new. It never answers a request with `sleep_ms`.

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use testkit::wait::until;
 use ucrpc::raw::ConnectionType;
 use ucrpc::raw::streaming::StreamConfig;
 use ucrpc::{Code, Dispatcher, DispatcherConfig, Streaming};
 
 use super::scene::*;
 use crate::case::{EchoRequest, Over};
-use crate::serving::{LONG, until};
+use crate::serving::LONG;
 
 /// Makes enough large calls for a side connection to open, if one does.
 async fn large_calls(scene: &Scene) {

@@ -85,7 +85,10 @@ impl Proxy {
     }
 
     async fn serve(self: Arc<Self>, mut client: TcpStream) -> std::io::Result<()> {
-        let (mut first, cut, cut_mains) = ([0; 4], self.cut.notified(), self.cut_mains.notified());
+        let cut = self.cut.notified();
+        let cut_mains = self.cut_mains.notified();
+
+        let mut first = [0; 4];
         client.read_exact(&mut first).await?;
         let is_side = first == *b"UCRS";
         self.sides.fetch_add(is_side.into(), SeqCst);
@@ -94,9 +97,11 @@ impl Proxy {
         server.set_nodelay(true)?;
         client.set_nodelay(true)?;
         server.write_all(&first).await?;
-        let (client, server) = (client.into_split(), server.into_split());
-        let up = self.copy(client.0, server.1, is_side, |delay| delay.up);
-        let down = self.copy(server.0, client.1, is_side, |delay| delay.down);
+
+        let (from_client, to_client) = client.into_split();
+        let (from_server, to_server) = server.into_split();
+        let up = self.copy(from_client, to_server, is_side, |delay| delay.up);
+        let down = self.copy(from_server, to_client, is_side, |delay| delay.down);
         let both = async { tokio::try_join!(up, down) };
         tokio::select! {
             copied = both => copied.map(drop),

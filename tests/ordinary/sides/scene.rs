@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::{CallContext, Channel, ChannelBuilder, Server, ServerBuilder, Status, Streaming};
 
@@ -12,7 +13,7 @@ use super::proxy::Proxy;
 use crate::case::echo_client::EchoClient;
 use crate::case::echo_server::{Echo, EchoServer};
 use crate::case::{EchoRequest, EchoResponse, Over, UCX, VERBS};
-use crate::serving::{LONG, until};
+use crate::serving::LONG;
 
 pub const MIB: usize = 1 << 20;
 

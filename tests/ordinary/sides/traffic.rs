@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use futures_util::future::{join_all, try_join_all};
-use testkit::certs::Authority;
+use testkit::{certs::Authority, wait::until};
 use ucrpc::{Channel, Dispatcher, Tls};
 
 use super::life::occupy_descriptors;
@@ -12,7 +12,7 @@ use super::proxy::Delay;
 use super::scene::*;
 use crate::case::echo_client::EchoClient;
 use crate::case::{EchoRequest, Over};
-use crate::serving::{LONG, until};
+use crate::serving::LONG;
 
 fn side_dispatchers(server: &ucrpc::Server) -> Vec<Dispatcher> {
     server.monitor().dispatchers().iter().filter(|on| on.name().starts_with("ucrpc-side")).cloned().collect()

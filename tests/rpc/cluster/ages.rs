@@ -3,7 +3,10 @@
 use std::io::{BufRead, BufReader};
 
 use prost::Message;
-use testkit::echo::{Seen, Service, UNTIL_OPEN, Way};
+use testkit::{
+    echo::{Seen, Service, UNTIL_OPEN, Way},
+    wait::Wait,
+};
 use ucrpc::{ServerBuilder, Streaming};
 use ucrpc_http::Http;
 
@@ -40,7 +43,7 @@ fn connect(server: &Server) -> TcpStream {
 fn call_through(connections: usize, server: &Server, mut call: impl FnMut()) {
     // The observers keep their ids from being used again.
     let mut seen = BTreeMap::new();
-    testkit::wait::within(60 * SECOND, "the client connects again and again", || {
+    Wait::up_to(60 * SECOND).blocking("the client connects again and again", || {
         std::thread::sleep(20 * MS);
         call();
         seen.extend(server.monitor().connections().into_iter().map(|connection| (connection.id(), connection)));

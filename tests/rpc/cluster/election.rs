@@ -11,8 +11,11 @@ pub(super) mod operation;
 use std::pin::pin;
 
 use serde_json::json;
-use testkit::echo::{Seen, Service, UNTIL_OPEN, Way};
-use tokio::time::{sleep, timeout};
+use testkit::{
+    echo::{Seen, Service, UNTIL_OPEN, Way},
+    wait::Wait,
+};
+use tokio::time::timeout;
 use ucrpc::{Origin, Streaming};
 use ucrpc_names::{Election, Leadership, cluster};
 
@@ -57,7 +60,7 @@ impl Node {
     }
 
     async fn has_started(&self, calls: u64) {
-        until("the handlers run", || Seen::get(&self.seen.started) == calls).await;
+        SLOWLY.until("the handlers run", || Seen::get(&self.seen.started) == calls).await;
     }
 }
 
@@ -66,13 +69,8 @@ fn follow(name: &str) -> Channel {
     cluster(name).unwrap().wait_for_ready(false).timeout(60 * SECOND).connect_lazy().unwrap()
 }
 
-async fn until(what: &str, mut check: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !check() {
-        assert!(began.elapsed() < 60 * SECOND, "not in time: {what}");
-        sleep(100 * MS).await;
-    }
-}
+/// Many checks ask etcd.
+const SLOWLY: Wait = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(100));
 
 async fn stays_pending(future: impl Future) {
     assert!(timeout(300 * MS, future).await.is_err());
@@ -112,7 +110,7 @@ async fn calls_wait_until_a_leader_serves() {
     let calls: Vec<_> = (0..50).map(|_| tokio::spawn(call(&channel).repeatable(false).into_future())).collect();
     let leadership = node.campaign().await;
     node.assert_refuses("Leadership::serve").await;
-    until("the calls are repeated", || channel.stats().retries > 250).await;
+    SLOWLY.until("the calls are repeated", || channel.stats().retries > 250).await;
     assert_eq!(call(&channel).timeout(100 * MS).await.unwrap_err().code(), Code::ERPCTIMEDOUT);
 
     leadership.serve();
@@ -195,9 +193,9 @@ async fn etcds_own_candidates_take_part() {
     let mut quitter = Node::new(&name("mixed"), LONG);
     tokio::select! {
         _ = quitter.campaign() => panic!("there are two leaders"),
-        () = until("it has entered", || keys("mixed").len() == 2) => {}
+        () = SLOWLY.until("it has entered", || keys("mixed").len() == 2) => {}
     }
-    until("a cancelled campaign leaves no key", || keys("mixed").len() == 1).await;
+    SLOWLY.until("a cancelled campaign leaves no key", || keys("mixed").len() == 1).await;
 
     let mut node = Node::new(&name("mixed"), LONG);
     let address = node.server.address().to_string();
@@ -278,7 +276,7 @@ fn real_election_outlasts_troubles_of_etcd(_: &Bed) {
 
         call(&channel).await.unwrap();
         (0..3).for_each(|member| members.kill(member));
-        until("the channel notices", || channel.resolve_error().is_some()).await;
+        SLOWLY.until("the channel notices", || channel.resolve_error().is_some()).await;
         call(&channel).await.unwrap();
         assert!(leadership.resign().await.is_err());
         node.assert_refuses("not the leader").await;

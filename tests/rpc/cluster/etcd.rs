@@ -1,10 +1,11 @@
 //! Channels that follow a real etcd, which each case starts on ports of its own.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use testkit::process::Process;
 use ucrpc_names::{cluster, register};
 
 use super::outside::*;
@@ -23,7 +24,7 @@ pub const CASES: &[Case] = cases![
 ];
 
 pub(super) struct Etcd {
-    child: Option<Child>,
+    child: Option<Process>,
     /// For clients, and for peers.
     hosts: [String; 2],
     data: tempfile::TempDir,
@@ -49,14 +50,12 @@ impl Etcd {
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}"), "--max-txn-ops=1000", "--bcrypt-cost=4"]);
         command.args(["--heartbeat-interval=20", "--election-timeout=200"]);
-        self.child = Some(command.spawn().expect("etcd runs: apt-get install etcd-server"));
+        self.child = Some(command.spawn().expect("etcd runs: apt-get install etcd-server").into());
         eventually("etcd answers", || post(&self.hosts[0], "maintenance/status", &json!({})).is_some());
     }
 
     fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = (child.kill(), child.wait());
-        }
+        self.child = None;
     }
 
     pub(super) fn name(&self) -> String {
@@ -71,12 +70,6 @@ impl Etcd {
 
     fn put(&self, key: &str, value: impl ToString) -> Value {
         self.ask("kv/put", pair(key, value))
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 
@@ -144,7 +137,7 @@ fn etcd_may_die_and_return(bed: &Bed) {
     let _registered = register(&etcd.name(), &b.to_string(), 3 * SECOND).unwrap();
     let channel = lazy(bed, cluster(etcd.name()).unwrap());
     comes_to(&channel, "ab");
-    kill_process(Pid::from_child(etcd.child.as_ref().unwrap()), Signal::STOP).unwrap();
+    etcd.child.as_ref().unwrap().signal(Signal::STOP);
     comes_to(&channel, "ab");
     etcd.kill();
     refuses(&channel, "refused");

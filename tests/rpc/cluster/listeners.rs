@@ -4,11 +4,11 @@ use std::io::{BufRead, BufReader};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::pin::pin;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::task::{Context, Wake, Waker};
 
-use rustix::process::{Pid, Signal, kill_process};
-use testkit::scale::scaled;
+use rustix::process::Signal;
+use testkit::{process::Process, scale::scaled, wait::Wait};
 use tokio::signal::unix::{SignalKind, signal};
 use ucrpc::ServerBuilder;
 use ucrpc::transport::ConnectionConfig;
@@ -204,14 +204,14 @@ struct Sides {
 }
 
 /// A process that runs [`serve_shared`].
-struct Sharer(Child);
+struct Sharer(Process);
 
 impl Sharer {
     fn start(configure: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
         configure(&mut command).env(child::CHILD, "tcp/serve_shared").stdout(Stdio::piped());
 
-        let mut sharer = Self(command.spawn().unwrap());
+        let mut sharer = Self(Process::spawn(&mut command));
         sharer.read_report();
         sharer
     }
@@ -224,19 +224,13 @@ impl Sharer {
     }
 
     fn sides(&mut self) -> Sides {
-        kill_process(Pid::from_child(&self.0), Signal::USR1).unwrap();
+        self.0.signal(Signal::USR1);
         self.read_report()
     }
 
     fn stop(mut self) {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
+        self.0.signal(Signal::TERM);
         assert!(self.0.wait().unwrap().success());
-    }
-}
-
-impl Drop for Sharer {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
     }
 }
 
@@ -320,7 +314,7 @@ fn side_connections_may_reach_another_process(bed: &Bed) {
     let attachment = bytes_of(1, 2 << 20);
 
     // The kernel chooses, so about every second channel has a side connection refused before one is accepted.
-    testkit::wait::within(100 * SECOND, "a side connection has joined after one was refused", || {
+    Wait::up_to(100 * SECOND).blocking("a side connection has joined after one was refused", || {
         eventually("the last channel has gone", || sides().open == 0);
         let before = sides().refused;
         let channel = Channel::builder(&address).timeout(30 * SECOND).connect_lazy().unwrap();

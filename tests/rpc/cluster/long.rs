@@ -10,7 +10,7 @@ use testkit::{
 use ucrpc::Streaming;
 use ucrpc::cluster::{Balance, Hash, ServerState};
 
-use super::processes::Process;
+use super::processes::ReplicaProcess;
 use super::*;
 use crate::bed::cases;
 use crate::ending::all;
@@ -41,8 +41,8 @@ fn list(bed: &Bed, entries: impl Iterator<Item = String>) -> String {
 }
 
 /// One process plays all servers.
-fn everywhere(bed: &Bed) -> Process {
-    Process::start(bed, format!("{}://0.0.0.0:0", bed.address().scheme()), "a", 0)
+fn everywhere(bed: &Bed) -> ReplicaProcess {
+    ReplicaProcess::start(bed, format!("{}://0.0.0.0:0", bed.address().scheme()), "a", 0)
 }
 
 fn called(channel: &Channel) -> usize {
@@ -50,7 +50,7 @@ fn called(channel: &Channel) -> usize {
 }
 
 /// Sends one call to the point of each server on a new ring. Returns how many servers got none.
-fn servers_missed_by_a_ring(bed: &Bed, server: &Process, count: usize) -> usize {
+fn servers_missed_by_a_ring(bed: &Bed, server: &ReplicaProcess, count: usize) -> usize {
     eventually("the last channel is gone", || bed.client.stats().connections == 0);
     let name = list(bed, hosts(&server.address, count));
     let ring = lazy(bed, Channel::cluster(name).balance(Balance::Ring(Hash::Murmur3)).ring_points(1));

@@ -1,8 +1,9 @@
 //! Other people's servers for the cases of name services, and the namespaces in which they run.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
+use testkit::{process::Process, wait::Wait};
 
 use super::*;
 
@@ -31,7 +32,7 @@ pub(super) fn sh(line: &str) {
 }
 
 /// A process that is killed when this is dropped, and the file with its log. A case that fails prints the end of that log.
-pub(super) struct Daemon(Child, tempfile::NamedTempFile);
+pub(super) struct Daemon(Process, tempfile::NamedTempFile);
 
 impl Daemon {
     /// The words of `line` are the program and its arguments.
@@ -41,11 +42,14 @@ impl Daemon {
         let log = tempfile::NamedTempFile::new().unwrap();
         let child =
             command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.reopen().unwrap()).spawn();
-        Self(child.unwrap_or_else(|error| panic!("{line}: {error}; `cargo xtask test cluster` installs it")), log)
+        Self(
+            child.unwrap_or_else(|error| panic!("{line}: {error}; `cargo xtask test cluster` installs it")).into(),
+            log,
+        )
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
+        self.0.signal(signal);
     }
 }
 
@@ -61,7 +65,6 @@ impl Drop for Daemon {
                 end.join("\n")
             );
         }
-        let _ = (self.0.kill(), self.0.wait());
     }
 }
 
@@ -112,14 +115,7 @@ pub(super) fn http(host: &str, start: &str, body: &str) -> Result<String, String
 /// Repeats a request until it succeeds, while the server starts or elects a leader.
 #[track_caller]
 pub(super) fn insist(host: &str, start: &str, body: &str) -> String {
-    let began = Instant::now();
-    loop {
-        match http(host, start, body) {
-            Ok(answer) => return answer,
-            Err(error) => assert!(began.elapsed() < 60 * SECOND, "{start}: {error}"),
-        }
-        std::thread::sleep(100 * MS);
-    }
+    Wait::up_to(60 * SECOND).every(100 * MS).blocking(start, || http(host, start, body))
 }
 
 /// As [`comes_to`] for a change that takes seconds, without keeping a core busy.
@@ -127,15 +123,11 @@ pub(super) fn insist(host: &str, start: &str, body: &str) -> String {
 pub(super) fn comes_slowly_to(channel: &Channel, within: Duration, servers: &[&Replica]) {
     let (began, mut expected) = (Instant::now(), servers.iter().map(|server| server.port()).collect::<Vec<_>>());
     expected.sort_unstable();
-    loop {
+    Wait::up_to(within).every(20 * MS).blocking(&format!("the ports are {expected:?}"), || {
         let mut ports: Vec<_> = channel.health().iter().map(|at| at.address.host_port().unwrap().port).collect();
         ports.sort_unstable();
-        if ports == expected {
-            break;
-        }
-        assert!(began.elapsed() < within, "{ports:?} are not {expected:?}: {:?}", channel.resolve_error());
-        std::thread::sleep(20 * MS);
-    }
+        holds(ports == expected, || (ports, channel.resolve_error()))
+    });
     println!("the list has changed after {:.1?}", began.elapsed());
     comes_to(channel, &servers.iter().map(|server| &*server.mood.name).collect::<String>());
 }

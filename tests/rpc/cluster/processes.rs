@@ -15,7 +15,7 @@ pub const BETWEEN: &[Case] = cases![a_killed_server_loses_only_its_calls_that_ma
 
 pub const ON_SHARED_MEMORY: &[Case] = cases![calls_stay_on_this_host_until_its_server_is_loaded];
 
-/// What a [`Process`] runs.
+/// What a [`ReplicaProcess`] runs.
 pub const CHILDREN: &[Case] = cases![serve];
 
 /// Reads its address and name. Each further line is how many milliseconds a call takes. Stops in order when they end.
@@ -27,12 +27,12 @@ fn serve(bed: &Bed) {
     lazy(bed, Channel::builder(replica.to_string())).block_on(replica.server.shutdown(10 * SECOND));
 }
 
-pub(super) struct Process {
+pub(super) struct ReplicaProcess {
     peer: Peer,
     pub(super) address: String,
 }
 
-impl Process {
+impl ReplicaProcess {
     pub(super) fn start(bed: &Bed, address: impl std::fmt::Display, name: &str, millis: u64) -> Self {
         let mut peer = Peer::start(bed.backend.name, "serve");
         peer.write_line(&format!("{address}\n{name}\n{millis}"));
@@ -52,7 +52,7 @@ impl Process {
     }
 }
 
-impl Drop for Process {
+impl Drop for ReplicaProcess {
     fn drop(&mut self) {
         if let Ok(ucrpc::Address::Unix(path) | ucrpc::Address::Shm(path)) = self.address.parse() {
             let _ = std::fs::remove_file(path);
@@ -62,7 +62,7 @@ impl Drop for Process {
 
 /// Each server has more calls in flight than the budget has retries.
 fn a_killed_server_loses_only_its_calls_that_may_not_be_repeated(bed: &Bed) {
-    let ([a, b], victim) = (replicas(bed), Process::start(bed, bed.address(), "c", 60_000));
+    let ([a, b], victim) = (replicas(bed), ReplicaProcess::start(bed, bed.address(), "c", 60_000));
     let channel = open(bed, Channel::cluster(format!("list://{a},{b},{}", victim.address)));
     eventually("the connections are the last ones", || channel.transports() == [bed.backend.transport; 3]);
     let there = || channel.health().iter().find(|at| at.address.to_string() == victim.address).unwrap().in_flight;
@@ -108,8 +108,8 @@ fn servers_that_stop_in_turn_lose_no_call(bed: &Bed) {
 
 /// Two servers play other hosts: they are reached over TCP, and their answers take longer.
 fn calls_stay_on_this_host_until_its_server_is_loaded(bed: &Bed) {
-    let here = Process::start(bed, bed.address(), "here", 1);
-    let far = [(); 2].map(|()| Process::start(bed, "tcp://127.0.0.1:0", "far", 20));
+    let here = ReplicaProcess::start(bed, bed.address(), "here", 1);
+    let far = [(); 2].map(|()| ReplicaProcess::start(bed, "tcp://127.0.0.1:0", "far", 20));
     let builder = || Channel::cluster(format!("list://{},{} zone=b,{}", here.address, far[0].address, far[1].address));
     let warm = |builder| {
         let channel = open(bed, builder);

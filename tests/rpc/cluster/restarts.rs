@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use testkit::{certs::Authority, scale::scaled};
 use ucrpc::Tls;
 
-use super::processes::Process;
+use super::processes::ReplicaProcess;
 use super::*;
 use crate::bed::cases;
 
@@ -35,7 +35,7 @@ pub(super) fn block(dispatcher: &Dispatcher) -> mpsc::Sender<()> {
 }
 
 fn rolling_restarts_lose_no_call_of_busy_slow_and_new_channels(bed: &Bed) {
-    let mut servers = [(); 3].map(|()| Process::start(bed, bed.fixed_address(), "a", 0));
+    let mut servers = [(); 3].map(|()| ReplicaProcess::start(bed, bed.fixed_address(), "a", 0));
     let name = format!("list://{}", servers.each_ref().map(|server| &*server.address).join(","));
     let (new, is_over) = (|| lazy(bed, Channel::cluster(&name)), AtomicBool::new(false));
     let (shared, made, lost) = (new(), [(); 3].map(|()| AtomicU64::new(0)), Mutex::new(Vec::new()));
@@ -63,7 +63,7 @@ fn rolling_restarts_lose_no_call_of_busy_slow_and_new_channels(bed: &Bed) {
                 });
                 let server = &mut servers[turn % 3];
                 server.stop_in_order();
-                *server = Process::start(bed, &server.address, "a", 0);
+                *server = ReplicaProcess::start(bed, &server.address, "a", 0);
             }
         });
         let restarted = restarted.join();

@@ -8,7 +8,7 @@ use ucrpc::Origin;
 use ucrpc::cluster::Balance;
 
 use super::etcd::Etcd;
-use super::processes::Process;
+use super::processes::ReplicaProcess;
 use super::*;
 use crate::bed::cases;
 
@@ -62,7 +62,7 @@ fn run(bed: &Bed, balance: Balance) -> (Vec<Ended>, Duration) {
     let (etcd, directory, mut registrations) = (Etcd::new(bed), tempfile::tempdir().unwrap(), Vec::new());
     let (path, mut lines) = (directory.path().join("servers"), String::new());
     let mut add = |name| {
-        let server = Process::start(bed, bed.fixed_address(), name, 2);
+        let server = ReplicaProcess::start(bed, bed.fixed_address(), name, 2);
         lines += &format!("{}\n", server.address);
         std::fs::write(&path, &lines).unwrap();
         registrations.push(ucrpc_names::register(&etcd.name(), &server.address, 10 * SECOND).unwrap());
@@ -89,7 +89,7 @@ fn run(bed: &Bed, balance: Balance) -> (Vec<Ended>, Duration) {
         slow.set_millis(20);
         until(MARKS[3].0);
         restarted.stop_in_order();
-        restarted = Process::start(bed, &restarted.address, "R", 2);
+        restarted = ReplicaProcess::start(bed, &restarted.address, "R", 2);
         until(MARKS[4].0);
         let _new = add("n");
         (calls.join().unwrap(), death)

@@ -10,7 +10,7 @@ use ucrpc::transport::proto::{
     hello::{self, Message, Want},
 };
 
-use super::Bed;
+use super::WitnessedPeer;
 use crate::{Outcome, negotiation::NO_UCX};
 
 pub(super) fn trials() -> Vec<Trial> {
@@ -180,7 +180,7 @@ pub(super) const ATTACKS: &[(&str, &str, Attack)] = &[
 fn frames() -> Outcome {
     // Nobody reads at the server, so it returns no credit.
     let limits = "mode=deaf max_message=1048576 max_head=65536 window_frames=8 window_bytes=262144";
-    let mut bed = Bed::new(&[NO_UCX], "tcp", limits);
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", limits);
     for (what, kinds, attack) in ATTACKS {
         let failed = bed.server.stat("failed");
         let mut raw = Raw::open(bed.port());
@@ -199,7 +199,7 @@ fn frames() -> Outcome {
 
 /// PINGs are answered, but answers do not accumulate for a peer that does not read them.
 fn ping_flood() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo");
     let before = bed.server.stat("rss_kb");
     let mut raw = Raw::open(bed.port());
     bed.server.expect("accepted");
@@ -225,7 +225,7 @@ fn ping_flood() -> Outcome {
 
 /// If a peer announces a frame and does not send it, the connection times out, and the memory is freed.
 fn half_a_large_frame() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo");
     let mut raws = Vec::new();
     for _ in 0..20 {
         let mut raw = Raw::open(bed.port());

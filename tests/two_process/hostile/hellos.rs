@@ -3,13 +3,16 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
-use testkit::raw::{Raw, hello as greeting};
+use testkit::{
+    raw::{Raw, hello as greeting},
+    wait::Wait,
+};
 use ucrpc::transport::proto::{
     header::Credit,
     hello::{self, Fallback, Message, Ready, Want},
 };
 
-use super::Bed;
+use super::WitnessedPeer;
 use crate::{Outcome, negotiation::NO_UCX};
 
 pub(super) fn trials() -> Vec<Trial> {
@@ -69,18 +72,16 @@ pub(super) fn bad_beginnings() -> Vec<(&'static str, Vec<u8>)> {
 }
 
 fn hellos() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=2000");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=2000");
     for (what, bytes) in bad_beginnings() {
         let failed = bed.server.stat("handshakes_failed");
         let mut raw = Raw::connect(bed.port());
         raw.write(&bytes);
         raw.finish();
         raw.expect_closed(what);
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while bed.server.stat("handshakes_failed") == failed {
-            assert!(Instant::now() < deadline, "{what} was taken for a handshake");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        Wait::up_to(Duration::from_secs(10))
+            .every(Duration::from_millis(2))
+            .blocking(&format!("the handshake fails after {what}"), || bed.server.stat("handshakes_failed") != failed);
         assert!(!bed.server.has_said("accepted"), "{what} was accepted");
         bed.check_witness();
     }
@@ -89,7 +90,7 @@ fn hellos() -> Outcome {
 
 /// Sends every beginning of a valid hello, and closes the stream at once or after the deadline.
 fn prefixes() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=1500");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=1500");
     let good = hello::encode(&Message::ClientHello(greeting(Want::Tcp)));
     let before = bed.server.stat("handshakes_failed");
     let mut held = Vec::new();
@@ -116,7 +117,7 @@ fn prefixes() -> Outcome {
 /// Sending one byte at a time does not extend a handshake, and many such clients do not keep others out.
 fn slow_loris() -> Outcome {
     const MANY: usize = 300;
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=2000");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=2000");
     let good = hello::encode(&Message::ClientHello(greeting(Want::Tcp)));
     let start = Instant::now();
     let mut lorises: Vec<Raw> = (0..MANY).map(|_| Raw::connect(bed.port())).collect();
@@ -142,7 +143,7 @@ fn slow_loris() -> Outcome {
 
 /// If the listener is full of handshakes, it accepts again when their deadlines have passed.
 fn slow_loris_at_the_limit() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=900 max_handshakes=8");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=900 max_handshakes=8");
     let start = Instant::now();
     let mut lorises: Vec<Raw> = (0..24).map(|_| Raw::connect(bed.port())).collect();
     for raw in &mut lorises {
@@ -163,7 +164,7 @@ fn slow_loris_at_the_limit() -> Outcome {
 
 /// A new client need not wait for the others' deadlines, because the oldest handshakes are closed.
 fn slow_loris_gives_way() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=60000 max_handshakes=8");
+    let mut bed = WitnessedPeer::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=60000 max_handshakes=8");
     let mut lorises: Vec<Raw> = (0..24).map(|_| Raw::connect(bed.port())).collect();
     for raw in &mut lorises {
         raw.write(b"UCR");
@@ -179,10 +180,8 @@ fn slow_loris_gives_way() -> Outcome {
     bed.witness.say(&format!("abort {}", opened.get("id")));
     bed.server.expect("ended");
     drop(lorises);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while bed.server.stat("handshakes") > 0 {
-        assert!(Instant::now() < deadline, "handshakes stay after their sockets");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    Wait::up_to(Duration::from_secs(10))
+        .every(Duration::from_millis(5))
+        .blocking("handshakes end with their sockets", || bed.server.stat("handshakes") == 0);
     bed.finish()
 }

@@ -46,7 +46,7 @@ pub(super) fn trials() -> Vec<Trial> {
 }
 
 /// A server with one listener, and a client that shares memory with it.
-struct Bed {
+struct InvitingPeer {
     server: Peer,
     witness: Peer,
     witness_id: String,
@@ -54,7 +54,7 @@ struct Bed {
     invite: SocketAddr,
 }
 
-impl Bed {
+impl InvitingPeer {
     fn new() -> Self {
         let mut server = Peer::start("server", ENV);
         let address = server.listen("auto://127.0.0.1:0 mode=echo connect_timeout_ms=1500");
@@ -118,7 +118,7 @@ const INSTEAD: [(&str, &[u8]); 5] = [
 ];
 
 fn garbage() -> Outcome {
-    let mut bed = Bed::new();
+    let mut bed = InvitingPeer::new();
     for (what, bytes) in hellos::bad_beginnings() {
         let mut raw = bed.knock();
         raw.write(&bytes);
@@ -142,7 +142,7 @@ fn garbage() -> Outcome {
 
 /// They get no descriptor on the Unix socket, and their own connections go over TCP.
 fn another_user() -> Outcome {
-    let mut bed = Bed::new();
+    let mut bed = InvitingPeer::new();
     let invite = bed.invite.clone();
     let stranger = std::thread::spawn(move || {
         // Of this thread only.

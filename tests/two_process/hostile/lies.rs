@@ -11,11 +11,11 @@ use ucrpc::transport::proto::hello::{
     ClientHello, Fallback, LaneSets, Message, Offer, Ready, Response, Transport, Want,
 };
 
-use super::Bed;
+use super::WitnessedPeer;
 use crate::{
     Outcome,
     process::{Env, KEY, Peer},
-    relay::{self, Relay, Side},
+    relay::{self, HandshakeRelay, Side},
 };
 
 const TCP: Env<'static> = &[("UCX_TLS", "tcp")];
@@ -37,13 +37,13 @@ pub(super) fn trials() -> Vec<Trial> {
     trials
 }
 
-fn port(bed: &Bed) -> SocketAddr {
+fn port(bed: &WitnessedPeer) -> SocketAddr {
     bed.port().parse().expect("an address")
 }
 
 /// The description of UCX from a real client that is still running.
-fn real_response(bed: &mut Bed) -> Response {
-    let relay = Relay::start(port(bed), relay::honest, relay::honest);
+fn real_response(bed: &mut WitnessedPeer) -> Response {
+    let relay = HandshakeRelay::start(port(bed), relay::honest, relay::honest);
     let opened = bed.witness.connect(&format!("ucx://{}", relay.address()));
     bed.server.expect("accepted");
     bed.witness.say(&format!("abort {}", opened.get("id")));
@@ -53,7 +53,7 @@ fn real_response(bed: &mut Bed) -> Response {
 }
 
 /// Completes the handshake with the right key, and sends `response`.
-fn show(bed: &Bed, want: Want, response: &Response) -> Side {
+fn show(bed: &WitnessedPeer, want: Want, response: &Response) -> Side {
     let stream = TcpStream::connect(bed.port()).expect("the server listens");
     stream.set_read_timeout(Some(CLOSES)).expect("a timeout");
     let mut side = Side::new(stream);
@@ -69,16 +69,11 @@ fn show(bed: &Bed, want: Want, response: &Response) -> Side {
 /// Addresses that UCX has not made, and some that it has.
 fn addresses(real: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut all: Vec<(String, Vec<u8>)> = Vec::new();
-    let mut state = 0x2545_F491_4F6C_DD1D_u64;
-    let mut random = move || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        state
-    };
+    let mut rng = fastrand::Rng::with_seed(1);
     for n in 0..60 {
-        let len = 1 + random() as usize % 300;
-        all.push((format!("random {n}"), (0..len).map(|_| random() as u8).collect()));
+        let mut bytes = vec![0; rng.usize(1..=300)];
+        rng.fill(&mut bytes);
+        all.push((format!("random {n}"), bytes));
     }
     all.extend((1..real.len()).map(|len| (format!("cut to {len}"), real[..len].to_vec())));
     all.push(("zeroes".to_owned(), vec![0; 4096]));
@@ -90,7 +85,7 @@ fn addresses(real: &[u8]) -> Vec<(String, Vec<u8>)> {
 }
 
 fn worker_addresses(env: Env<'static>) -> Outcome {
-    let mut bed = Bed::new(env, "ucx", "mode=echo connect_timeout_ms=2000");
+    let mut bed = WitnessedPeer::new(env, "ucx", "mode=echo connect_timeout_ms=2000");
     let real = real_response(&mut bed);
     for (n, (what, bytes)) in addresses(&real.ucx.worker_address).into_iter().enumerate() {
         let mut response = real.clone();
@@ -117,7 +112,7 @@ fn worker_addresses(env: Env<'static>) -> Outcome {
 
 /// Completes the handshake for UCX, and then sends messages that a real client would not send.
 fn proofs(env: Env<'static>) -> Outcome {
-    let mut bed = Bed::new(env, "ucx", "mode=echo connect_timeout_ms=1500");
+    let mut bed = WitnessedPeer::new(env, "ucx", "mode=echo connect_timeout_ms=1500");
     let real = real_response(&mut bed);
     let fallback = || Message::Fallback(Fallback { code: 6, text: "no lane".to_owned() });
     let cases: Vec<(&str, Vec<Message>, bool)> = vec![
@@ -156,8 +151,8 @@ fn proofs(env: Env<'static>) -> Outcome {
 
 /// Repeats the hello of a client that has died. Nobody uses its worker address any more.
 fn dead_worker(env: Env<'static>) -> Outcome {
-    let mut bed = Bed::new(env, "ucx", "mode=echo connect_timeout_ms=1500");
-    let relay = Relay::start(port(&bed), relay::honest, relay::honest);
+    let mut bed = WitnessedPeer::new(env, "ucx", "mode=echo connect_timeout_ms=1500");
+    let relay = HandshakeRelay::start(port(&bed), relay::honest, relay::honest);
     let mut client = Peer::start("client", env);
     client.connect(&format!("ucx://{}", relay.address()));
     bed.server.expect("accepted");
@@ -190,7 +185,7 @@ fn dead_worker(env: Env<'static>) -> Outcome {
 /// The server aborts a connection under load. Frames that still arrive must not be taken for those of another
 /// connection.
 fn stale_after_abort(env: Env<'static>) -> Outcome {
-    let mut bed = Bed::new(env, "ucx", "mode=load");
+    let mut bed = WitnessedPeer::new(env, "ucx", "mode=load");
     let mut client = Peer::start("client", env);
     for _ in 0..5 {
         let opened = client.connect(&format!("{} mode=load", bed.address));
@@ -212,14 +207,14 @@ fn stale_after_abort(env: Env<'static>) -> Outcome {
 /// memory.
 fn too_large(env: Env<'static>) -> Outcome {
     let scheme = if env == PLAIN { "tcp" } else { "ucx" };
-    let mut bed = Bed::new(env, scheme, "mode=echo");
+    let mut bed = WitnessedPeer::new(env, scheme, "mode=echo");
     let raise = |message: &mut Message| {
         if let Message::Accept(accept) = message {
             accept.max_message = 1 << 30;
             accept.credit.bytes = 1 << 30;
         }
     };
-    let relay = Relay::start(port(&bed), relay::honest, raise);
+    let relay = HandshakeRelay::start(port(&bed), relay::honest, raise);
     let before = bed.server.stat("peak_kb");
     let mut client = Peer::start("client", env);
     client.connect(&format!("{scheme}://{} mode=flood max_message=1073741824", relay.address()));
@@ -237,14 +232,14 @@ fn too_large(env: Env<'static>) -> Outcome {
 /// The relay tells the client a larger window than the server's, and nobody reads at the server.
 fn overrun(env: Env<'static>) -> Outcome {
     let scheme = if env == PLAIN { "tcp" } else { "ucx" };
-    let mut bed = Bed::new(env, scheme, "mode=deaf window_frames=8 window_bytes=1048576");
+    let mut bed = WitnessedPeer::new(env, scheme, "mode=deaf window_frames=8 window_bytes=1048576");
     let raise = |message: &mut Message| {
         if let Message::Accept(accept) = message {
             accept.credit.messages = 1000;
             accept.credit.bytes = 1 << 30;
         }
     };
-    let relay = Relay::start(port(&bed), relay::honest, raise);
+    let relay = HandshakeRelay::start(port(&bed), relay::honest, raise);
     let before = bed.server.stat("peak_kb");
     let mut client = Peer::start("client", env);
     client.connect(&format!("{scheme}://{} mode=load", relay.address()));

@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use fastrand::Rng;
 use libtest_mimic::Trial;
 use testkit::raw::CLOSES;
 use ucrpc::transport::proto::{
@@ -22,7 +23,7 @@ use ucrpc::transport::proto::{
     hello::{self, Decoded, Message},
 };
 
-use super::Bed;
+use super::WitnessedPeer;
 use crate::{
     Outcome,
     process::{Env, KEY, Peer, SHARED_MEMORY, TRUST},
@@ -46,21 +47,6 @@ pub(super) fn trials() -> Vec<Trial> {
 fn conversations() -> usize {
     std::env::var("UCRPC_CONVERSATIONS")
         .map_or(testkit::scale::scaled(1000, 3000), |text| text.parse().expect("a number"))
-}
-
-pub(super) struct Random(pub(super) u64);
-
-impl Random {
-    fn next(&mut self) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        (self.0 >> 11) as usize
-    }
-
-    fn below(&mut self, end: usize) -> usize {
-        self.next() % end.max(1)
-    }
 }
 
 /// Messages that decode, each also without the features that it demands: few peers have them, and the others would not get
@@ -88,16 +74,16 @@ fn without_demands(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Changes some bytes, a field, or what follows what.
-fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
-    let mut bytes = corpus[random.below(corpus.len())].clone();
-    for _ in 0..random.below(4) {
-        let at = random.below(bytes.len());
-        match random.below(6) {
-            0 => bytes[at] = random.next() as u8,
-            1 => bytes[at] ^= 1 << random.below(8),
+fn mutate(random: &mut Rng, corpus: &[Vec<u8>]) -> Vec<u8> {
+    let mut bytes = corpus[random.usize(..corpus.len())].clone();
+    for _ in 0..random.usize(..4) {
+        let at = random.usize(..bytes.len());
+        match random.usize(..6) {
+            0 => bytes[at] = random.u8(..),
+            1 => bytes[at] ^= 1 << random.usize(..8),
             2 => bytes.truncate(at.max(1)),
-            3 => bytes.extend_from_slice(&corpus[random.below(corpus.len())]),
-            4 => drop(bytes.splice(at..at, std::iter::repeat_n(random.next() as u8, random.below(40)))),
+            3 => bytes.extend_from_slice(&corpus[random.usize(..corpus.len())]),
+            4 => drop(bytes.splice(at..at, std::iter::repeat_n(random.u8(..), random.usize(..40)))),
             _ => {
                 // A length that fits what is there reaches deeper.
                 let len = bytes.len().saturating_sub(hello::ENVELOPE) as u32;
@@ -111,7 +97,7 @@ fn mutate(random: &mut Random, corpus: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// One conversation with a server; `sealed`: what answers a challenge has the right MAC. Returns the server's first word.
-pub(super) fn talk(port: &str, random: &mut Random, corpus: &[Vec<u8>], sealed: bool) -> &'static str {
+pub(super) fn talk(port: &str, random: &mut Rng, corpus: &[Vec<u8>], sealed: bool) -> &'static str {
     let mut stream = TcpStream::connect(port).expect("the server listens");
     stream.set_read_timeout(Some(CLOSES)).expect("a timeout");
     let first = mutate(random, corpus);
@@ -175,7 +161,7 @@ fn with_accepts(mut corpus: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 }
 
 fn server(env: Env<'static>, sealed: bool) -> Outcome {
-    let mut bed = Bed::new(env, "tcp", "mode=echo connect_timeout_ms=2000");
+    let mut bed = WitnessedPeer::new(env, "tcp", "mode=echo connect_timeout_ms=2000");
     let corpus = if sealed { with_offers(corpus()) } else { corpus() };
     let (left, all) = (AtomicUsize::new(conversations()), conversations());
     let port = bed.port().to_owned();
@@ -184,7 +170,7 @@ fn server(env: Env<'static>, sealed: bool) -> Outcome {
         for thread in 0..THREADS {
             let (corpus, left, port, answers) = (&corpus, &left, &port, &answers);
             scope.spawn(move || {
-                let mut random = Random(0x9E37_79B9_7F4A_7C15 + thread as u64);
+                let mut random = Rng::with_seed(1 + thread as u64);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                     let answer = talk(port, &mut random, corpus, sealed);
                     *answers.lock().expect("no panic").entry(answer).or_default() += 1;
@@ -210,7 +196,7 @@ fn client() -> Outcome {
     let place = listener.local_addr().expect("bound");
     let corpus = with_accepts(corpus());
     std::thread::spawn(move || {
-        let mut random = Random(0x2545_F491_4F6C_DD1D);
+        let mut random = Rng::with_seed(0);
         for mut stream in listener.incoming().map_while(Result::ok) {
             let mut hello = [0; 4096];
             let _ = stream.read(&mut hello);

@@ -78,7 +78,7 @@ type Attack = fn(&Target);
 
 const ATTACKS: &[(&str, Attack)] = &[
     ("changed hellos", |target| {
-        let (mut random, corpus) = (mutations::Random(0x5851_F42D_4C95_7F2D), mutations::corpus());
+        let (mut random, corpus) = (fastrand::Rng::with_seed(1), mutations::corpus());
         target.attack(|| {
             mutations::talk(&target.port, &mut random, &corpus, false);
         });

@@ -8,9 +8,10 @@ use std::{
     time::Instant,
 };
 
+use fastrand::Rng;
 use testkit::{
     block_on::block_on,
-    frames::{Rng, Sum, check_numbered, numbered, random_bytes, sizes_around},
+    frames::{Sum, check_numbered, numbered, random_bytes, sizes_around},
 };
 use ucrpc::transport::{Connection, ErrorKind, Frame, SendError, Sender};
 
@@ -64,10 +65,10 @@ pub(super) fn deliver(id: u64, connection: &mut Connection) {
 }
 
 fn send_all(connection: u64, sender: &Sender, id: u32, full: &AtomicU64) {
-    let mut rng = Rng::new(id.into());
+    let mut rng = Rng::with_seed(id.into());
     for number in 0..FRAMES_OF_EACH {
-        let body = [0, 50, 3000, 40_000, 300_000][rng.below(5) as usize];
-        let mut frame = numbered(id, number, 8 + rng.below(40) as usize, body);
+        let body = [0, 50, 3000, 40_000, 300_000][rng.usize(..5)];
+        let mut frame = numbered(id, number, 8 + rng.usize(..40), body);
         while let Err(error) = sender.try_send(frame) {
             let SendError::Full(back) = error else { panic!("{error:?}") };
             if full.fetch_add(1, Ordering::Relaxed) == 0 {

@@ -118,7 +118,7 @@ async fn check(kind: Kind, thread: Thread, is_grpc: bool, end: End, runtime: &Ru
         let channel = Channel::builder(server.address()).timeout(LONG).connect().await.unwrap();
         spawn_call!(channel, kind)
     };
-    until("the handler blocks", || state.blocked.load(SeqCst) == 1).await;
+    SLOWLY.until("the handler blocks", || state.blocked.load(SeqCst) == 1).await;
 
     if end == End::Deposed {
         ask("lease/revoke", json!({ "ID": keys("blocked")[0]["lease"] }));

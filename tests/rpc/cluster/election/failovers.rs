@@ -19,7 +19,7 @@ use ucrpc::{CallContext, Channel, Code, Origin, Server, Status};
 use ucrpc_names::{Election, FencingToken};
 
 use super::members::{HOSTS, Members, compact, encode, keys, name};
-use super::{follow, until};
+use super::{SLOWLY, follow};
 use crate::bed::{Bed, Case, cases};
 use crate::cluster::outside::is_isolated;
 use crate::cluster::{MS, SECOND, call, proxy};
@@ -207,12 +207,13 @@ impl Contest {
     /// Waits until all three take part and the first one serves. Returns their order.
     async fn settle(&self) -> Vec<(usize, u64)> {
         let mut queue = Vec::new();
-        until("all three take part", || {
-            queue = self.queue();
-            let has_all = (0..3).all(|candidate| queue.iter().any(|(at, _)| *at == candidate));
-            has_all && queue.len() == 3 && self.first_answer(queue[0].1 - 1).is_some()
-        })
-        .await;
+        SLOWLY
+            .until("all three take part", || {
+                queue = self.queue();
+                let has_all = (0..3).all(|candidate| queue.iter().any(|(at, _)| *at == candidate));
+                has_all && queue.len() == 3 && self.first_answer(queue[0].1 - 1).is_some()
+            })
+            .await;
         queue
     }
 
@@ -229,7 +230,7 @@ impl Contest {
         if trouble == Trouble::StandbyExpires {
             self.candidates[victim].peer.signal(Signal::STOP);
             sleep(ttl()).await;
-            until("its lease expires", || self.queue().iter().all(|(at, _)| *at != victim)).await;
+            SLOWLY.until("its lease expires", || self.queue().iter().all(|(at, _)| *at != victim)).await;
         }
 
         let began = Instant::now();
@@ -241,7 +242,7 @@ impl Contest {
             Trouble::Paused => peer.signal(Signal::STOP),
             Trouble::CutOff => peer.write_line("cut"),
         }
-        until(&format!("a leader returns after {trouble:?}"), || self.first_answer(token).is_some()).await;
+        SLOWLY.until(&format!("a leader returns after {trouble:?}"), || self.first_answer(token).is_some()).await;
         self.gaps.push((trouble, self.first_answer(token).unwrap() - began));
         println!("{}: {trouble:?} took {:.2?}", self.prefix, began.elapsed());
         block_in_place(compact);

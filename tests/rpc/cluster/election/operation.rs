@@ -29,14 +29,16 @@ async fn a_key_that_is_no_candidates_is_named(log: &Log) {
     call(&channel).await.unwrap();
 
     ask("kv/put", json!({ "key": encode("data/config"), "value": encode("replicas = 3") }));
-    until("the key is named", || warnings("will stop it") == 1).await;
+    SLOWLY.until("the key is named", || warnings("will stop it") == 1).await;
     call(&channel).await.unwrap();
 
     leadership.resign().await.unwrap();
     let mut successor = pin!(second.lead());
     stays_pending(&mut successor).await;
-    until("the key is named again", || warnings("no candidate can lead") == 1).await;
-    until("the channel knows", || channel.resolve_error().is_some_and(|why| why.to_string().contains("config"))).await;
+    SLOWLY.until("the key is named again", || warnings("no candidate can lead") == 1).await;
+    SLOWLY
+        .until("the channel knows", || channel.resolve_error().is_some_and(|why| why.to_string().contains("config")))
+        .await;
     let late = call(&channel).timeout(100 * MS).await.unwrap_err();
     assert!(late.message().contains("key data/config"), "{late}");
 
@@ -62,7 +64,7 @@ async fn a_channel_follows_the_leader_after_a_proxy_has_lost_its_watch() {
     let [mut first, mut second] = [(); 2].map(|()| Node::new(&name("proxied"), LONG));
     let leadership = first.lead().await;
     let channel = follow(&format!("etcd://{}/proxied?leader", proxy(HOSTS[0].to_owned(), lose)));
-    until("the channel watches", || WATCHES.load(SeqCst) > 0).await;
+    SLOWLY.until("the channel watches", || WATCHES.load(SeqCst) > 0).await;
 
     IS_LOST.store(true, SeqCst);
     leadership.resign().await.unwrap();

@@ -191,7 +191,7 @@ async fn each_call_has_its_own_credentials() {
     }
     assert_eq!((server.stats().started, server.connection_infos().len()), (2, 1));
     drop(client);
-    until(|| server.connection_infos().is_empty()).await;
+    PATIENTLY.until("the connection closes", || server.connection_infos().is_empty()).await;
 }
 
 #[tokio::test]
@@ -202,14 +202,14 @@ async fn it_outlives_its_server_and_repeats_no_call_that_has_run() {
     for _ in 0..2 {
         assert_eq!(client.echo(note("")).await.unwrap_err().origin(), Origin::Connection);
         let server = builder().listen(&address).start().unwrap();
-        until(|| client.echo(note("")).blocking().is_ok()).await;
+        PATIENTLY.until("calls succeed again", || client.echo(note("")).blocking().is_ok()).await;
         let hanging = tokio::spawn(client.echo(hang()).into_future());
         client.echo(until_hanging(1)).await.unwrap();
         soon(server.shutdown(Duration::from_millis(50))).await;
         assert_eq!(server.stats().running, 0);
         let status = hanging.await.unwrap().unwrap_err();
         assert_eq!((GrpcCode::of(&status), status.stats().unwrap().attempts), (GrpcCode::Unavailable, 1));
-        until(|| !folder.path().join("socket").exists()).await;
+        PATIENTLY.until("the socket is removed", || !folder.path().join("socket").exists()).await;
     }
 }
 

@@ -127,7 +127,9 @@ fn upload(address: SocketAddr, count: usize, calls: usize) -> impl Future<Output
 async fn uploads_to_slow_handlers_wait_within_the_servers_limit() {
     let (server, address, gate) = gated(Server::builder().max_running_bytes(20_000_000), Http::new());
     let uploads = tokio::spawn(try_join_all((0..50).map(|_| upload(address, 150, 4))));
-    until(|| server.stats().running == 200 && server.stats().running_bytes > 2_000_000).await;
+    PATIENTLY
+        .until("all uploads wait", || server.stats().running == 200 && server.stats().running_bytes > 2_000_000)
+        .await;
     gate.send(true).unwrap();
     assert_eq!(soon(uploads).await.unwrap().unwrap().concat(), [150_000; 200]);
     assert_eq!((server.stats().limited, server.stats().running_bytes), (0, 0));
@@ -138,7 +140,7 @@ async fn unread_requests_beyond_the_servers_limit_fail_their_call() {
     let (server, address, gate) =
         gated(Server::builder().max_running_bytes(200_000), Http::new().stream_window(1 << 20));
     let upload = tokio::spawn(upload(address, 900, 1));
-    until(|| server.stats().limited == 1).await;
+    PATIENTLY.until("one is refused", || server.stats().limited == 1).await;
     gate.send(true).unwrap();
     assert_eq!(soon(upload).await.unwrap().unwrap_err().code(), Code::ELIMIT);
     assert_eq!(server.stats().running_bytes, 0);
@@ -151,7 +153,9 @@ async fn raised_limits_let_a_call_pass_many_stalled_ones() {
     let client = MirrorClient::new(channel(address));
     let uploads = (0..300).map(|_| client.join(Streaming::iter([Ok(note(vec![7; 40_000]))])).into_future());
     let uploads = tokio::spawn(try_join_all(uploads));
-    until(|| server.stats().running == 300 && server.stats().running_bytes > 3 << 20).await;
+    PATIENTLY
+        .until("all uploads wait", || server.stats().running == 300 && server.stats().running_bytes > 3 << 20)
+        .await;
     soon(client.echo(note(vec![7; 100_000]))).await.unwrap();
     assert!(server.stats().running_bytes < 300 * (24 << 10));
     gate.send(true).unwrap();
@@ -165,8 +169,8 @@ async fn a_handler_that_drops_its_backlog_returns_the_connections_window() {
     for _ in 0..8 {
         let endless = Streaming::new(stream::repeat(note(vec![7; 1000])).map(Ok));
         let upload = tokio::spawn(client.join(endless).into_future());
-        until(|| server.stats().running_bytes > 100_000).await;
+        PATIENTLY.until("the request takes memory", || server.stats().running_bytes > 100_000).await;
         upload.abort();
-        until(|| server.stats().running_bytes == 0).await;
+        PATIENTLY.until("the memory returns", || server.stats().running_bytes == 0).await;
     }
 }

@@ -62,7 +62,7 @@ fn grpcio_calls_over_a_unix_socket() {
 async fn grpcio_gets_an_answer_to_each_call_that_a_stopping_server_has_begun() {
     let (server, address) = start(builder());
     let load = tokio::task::spawn_blocking(move || client(address, "Stop", Vec::new()));
-    until(|| server.stats().started > 300 || load.is_finished()).await;
+    PATIENTLY.until("the load has begun", || server.stats().started > 300 || load.is_finished()).await;
     soon(server.shutdown(2 * PATIENCE)).await;
     assert_eq!(load.await.unwrap().trim().parse(), Ok(server.stats().started));
 }

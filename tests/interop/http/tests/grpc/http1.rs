@@ -76,14 +76,14 @@ async fn new_connections_end_no_running_call() {
     let (server, at) = serve(Http::new().max_connections(3));
     let mut running = vec![Client::new(at), Client::new(at)];
     running.iter_mut().for_each(|client| _ = client.send(ECHO, UNTIL_ONE_HANGS));
-    until(|| server.stats().running == 2).await;
+    PATIENTLY.until("two calls run", || server.stats().running == 2).await;
     let mut idle = Client::new(at);
     assert_eq!(idle.send("GET /health", "").answer().status, 200);
     // It takes the place of the idle one, although that is the youngest.
     running.push(Client::new(at));
     running[2].send(ECHO, UNTIL_ONE_HANGS);
     idle.ends();
-    until(|| server.stats().running == 3).await;
+    PATIENTLY.until("three calls run", || server.stats().running == 3).await;
 
     let mut surplus: Vec<_> = (0..50).map(|_| Client::new(at)).collect();
     surplus.iter_mut().for_each(|client| _ = client.send(ECHO, "{}"));
@@ -155,7 +155,7 @@ async fn a_client_may_close_its_sending_half() {
         client.ends();
     }
     let dispatcher = server.monitor().background().unwrap();
-    until(|| server.monitor().connections().is_empty()).await;
+    PATIENTLY.until("the connection closes", || server.monitor().connections().is_empty()).await;
     assert_eq!(dispatcher.stats().wake_detector_hits, 0);
 }
 

@@ -139,7 +139,7 @@ async fn a_call_ends_with_its_client_and_has_the_whole_grace_period() {
     let hanging = post(r#"{"hang":true}"#);
     ucrpc_http_interop::tonic_client(address).echo(until_hanging(1)).await.unwrap();
     let mut waiting = post(r#"{"until_hanging":0}"#);
-    until(|| server.stats().running == 2).await;
+    PATIENTLY.until("two calls run", || server.stats().running == 2).await;
     // Longer than a page may take.
     assert!(tokio::time::timeout(Duration::from_millis(1500), server.shutdown(PATIENCE)).await.is_err());
     drop(hanging);

@@ -85,10 +85,10 @@ async fn unfinished_requests_count_by_what_has_arrived() {
     let (raw, request) = (Raw::connect(address).await, framed(&note(vec![7; 2 << 20])));
     let claims: Vec<_> = (0..100).map(|_| raw.send("Echo", PLAIN, &request[..10], false)).collect();
     let half = raw.send("Echo", PLAIN, &request[..1 << 20], false);
-    until(|| server.stats().running_bytes > 2 << 20).await;
+    PATIENTLY.until("the request takes memory", || server.stats().running_bytes > 2 << 20).await;
     assert_eq!(early_status(raw.send("Echo", PLAIN, &request, true)).await, Some(8));
     drop((claims, half));
-    until(|| server.stats().running_bytes == 0).await;
+    PATIENTLY.until("the memory returns", || server.stats().running_bytes == 0).await;
     assert_eq!(early_status(raw.send("Echo", PLAIN, &request, true)).await, None);
 }
 
@@ -123,6 +123,6 @@ async fn a_silent_client_does_not_keep_the_server_from_stopping() {
     let (server, address) = start(builder());
     let mut silent = std::net::TcpStream::connect(address).unwrap();
     silent.write_all(PREFACE).unwrap();
-    until(|| !server.connection_infos().is_empty()).await;
+    PATIENTLY.until("the connection is open", || !server.connection_infos().is_empty()).await;
     soon(server.shutdown(2 * PATIENCE)).await;
 }

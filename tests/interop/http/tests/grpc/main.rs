@@ -17,6 +17,7 @@ mod unused;
 
 use std::{net::SocketAddr, time::Duration};
 
+use testkit::wait::Wait;
 use ucrpc::{Server, ServerBuilder, Status};
 use ucrpc_http::{GrpcChannel, Http};
 use ucrpc_http_interop::{
@@ -28,6 +29,7 @@ use ucrpc_http_interop::{
 
 /// Only a test that fails waits so long.
 const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENTLY: Wait = Wait::up_to(PATIENCE).every(Duration::from_millis(2));
 /// The text of an error, with all that needs escapes.
 const ODD_TEXT: &str = "100 % \u{fc}bel\n\u{1f980}";
 
@@ -77,13 +79,4 @@ fn sized(bytes: usize) -> Note {
 
 async fn soon<T>(work: impl IntoFuture<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, work).await.expect("it ends")
-}
-
-async fn until(mut holds: impl FnMut() -> bool) {
-    soon(async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    })
-    .await;
 }

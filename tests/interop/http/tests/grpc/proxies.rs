@@ -73,7 +73,7 @@ async fn keepalive_fails_the_calls_of_a_silent_connection() {
     let received = || server.monitor().connections()[0].stats().bytes_received;
     // Two pings of 17 bytes follow what the client may still have to say, and their answers keep the call alive.
     let before = received();
-    until(|| received() >= before + 2 * 17).await;
+    PATIENTLY.until("two more frames have arrived", || received() >= before + 2 * 17).await;
     assert!(futures_util::FutureExt::now_or_never(watching.next()).is_none());
     balancer.silent.store(1, SeqCst);
     let status = soon(watching.next()).await.unwrap().unwrap_err();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use testkit::ports::free_port;
+use testkit::{ports::free_port, process::Process, scale::scaled};
 use tokio::{sync::watch, task::JoinSet};
 use ucrpc::Streaming;
 use ucrpc_http_interop::api::mirror_client::MirrorClient;
@@ -18,7 +18,7 @@ async fn stopping() -> (Server, Peer) {
     let (server, address) = start(builder());
     let client = Peer::connect(address);
     client.send(&call(1, "Join"));
-    until(|| server.stats().running == 1).await;
+    PATIENTLY.until("the call runs", || server.stats().running == 1).await;
     assert!(server.shutdown(PATIENCE).now_or_never().is_none());
     client.next(GOAWAY);
     (server, client)
@@ -147,20 +147,15 @@ impl Pair {
 
     /// Restarts them in turn, each when both have calls. Ends early if the callers have failed.
     async fn roll(&mut self, mut has_failed: impl FnMut() -> bool) {
-        let restarts = if std::env::var_os("UCRPC_LONG").is_some() { 50 } else { 6 };
+        let restarts = scaled(6, 50);
         for restart in 0..restarts {
-            until(|| self.0.iter().all(|(server, _)| server.stats().started > 30) || has_failed()).await;
+            PATIENTLY
+                .until("each server has had calls", || {
+                    self.0.iter().all(|(server, _)| server.stats().started > 30) || has_failed()
+                })
+                .await;
             self.restart(restart % 2).await;
         }
-    }
-}
-
-/// A process that ends with its test.
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
     }
 }
 
@@ -186,11 +181,12 @@ async fn grpcio_loses_no_call_to_the_maximum_age() {
     let (mut client, _schema) = grpcio("Rolling", &address.to_string());
 
     let mut peers = std::collections::HashSet::new();
-    until(|| {
-        peers.extend(server.connection_infos().iter().map(|info| info.peer));
-        peers.len() >= 6 || client.try_wait().unwrap().is_some()
-    })
-    .await;
+    PATIENTLY
+        .until("the client has connected six times", || {
+            peers.extend(server.connection_infos().iter().map(|info| info.peer));
+            peers.len() >= 6 || client.try_wait().unwrap().is_some()
+        })
+        .await;
     assert!(client.wait().unwrap().success());
 }
 
@@ -222,9 +218,7 @@ fn nginx(folder: &std::path::Path, port: u16, [one, other]: [String; 2]) -> Proc
         temporary.concat()
     );
     std::fs::write(folder.join("nginx.conf"), config).unwrap();
-    Process(
-        Command::new("/usr/sbin/nginx").arg("-p").arg(folder).args(["-c", "nginx.conf", "-e", "log"]).spawn().unwrap(),
-    )
+    Process::spawn(Command::new("/usr/sbin/nginx").arg("-p").arg(folder).args(["-c", "nginx.conf", "-e", "log"]))
 }
 
 /// nginx also sends the channel a GOAWAY after every 100 calls, which refuses streams that are on their way.
@@ -234,7 +228,7 @@ async fn nginx_loses_no_call_in_rolling_restarts() {
     let (mut pair, folder, port) = (Pair::new(), tempfile::tempdir().unwrap(), free_port());
     let _nginx = nginx(folder.path(), port, pair.addresses());
     let front = SocketAddr::from(([127, 0, 0, 1], port));
-    until(|| std::net::TcpStream::connect(front).is_ok()).await;
+    PATIENTLY.until("nginx listens", || std::net::TcpStream::connect(front).is_ok()).await;
     let (client, (is_over, _), mut callers) =
         (MirrorClient::new(channel(front)), watch::channel(false), JoinSet::new());
     for (number, client, is_over) in (0..16).map(|number| (number, client.clone(), is_over.clone())) {

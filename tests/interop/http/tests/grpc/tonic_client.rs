@@ -188,7 +188,7 @@ async fn a_server_that_stops_under_load_answers_each_call_that_it_has_begun() {
             done
         });
     }
-    until(|| server.stats().started > 300).await;
+    PATIENTLY.until("the load has begun", || server.stats().started > 300).await;
     let ((), done) = tokio::join!(soon(server.shutdown(2 * PATIENCE)), async {
         let done: u64 = callers.join_all().await.iter().sum();
         sender.send(note("still here")).await.unwrap();
