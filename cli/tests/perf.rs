@@ -4,9 +4,9 @@ mod util;
 
 use std::{process::Stdio, time::Duration};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
-use testkit::{certs, ports};
+use testkit::{certs, ports, process::Process};
 use util::{CountingRelay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
 
 const FIELDS: &[&str] = &[
@@ -245,25 +245,16 @@ fn the_death_of_the_server_ends_the_measurement_without_figures() {
 #[test]
 fn the_server_of_frames_waits_for_a_paused_client() {
     let server = Server::start("tcp://127.0.0.1:0");
-    let start = |seconds| {
-        let mut command = ucrpc(&["perf", "client", "--addr", &server.address, "--mode", "pingpong"]);
-        command.args(["--seconds", seconds, "--timeout", "30"]);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
-    };
+    let mut command = ucrpc(&["perf", "client", "--addr", &server.address, "--mode", "pingpong"]);
+    // The measurement outlasts the test, so the pause falls into it.
+    let mut client = Process::spawn(command.args(["--seconds", "600", "--timeout", "30"]).stdout(Stdio::null()));
+    assert!(server.wait_until_busy(&mut client), "the client has failed");
 
-    let mut child = start("3");
-    if !server.wait_until_busy(&mut child) {
-        // A busy machine has given the server too little CPU time.
-        assert_eq!(lines(&finish(child)).len(), 2);
-        child = start("30");
-        assert!(server.wait_until_busy(&mut child), "{}", stderr(&finish(child)));
-    }
-
-    kill_process(Pid::from_child(&child), Signal::STOP).expect("it runs");
+    client.pause();
     // This is longer than the deadline of the heartbeats.
     std::thread::sleep(Duration::from_millis(3200));
-    kill_process(Pid::from_child(&child), Signal::CONT).expect("it runs");
-    assert_eq!(lines(&finish(child)).len(), 2);
+    client.resume();
+    assert!(server.wait_until_busy(&mut client), "the client has lost its connection");
 }
 
 /// Measures while the server stops for 400 ms.

@@ -119,12 +119,18 @@ fn a_client_is_served_while_large_requests_of_others_are_decompressed() {
             served += 1;
         }
         assert_eq!(attack.join().unwrap(), [Code::OK; 4]);
-        println!("{how:?}: {served} calls were served while four bombs were decompressed");
         served
     };
     for how in [CompressType::Gzip, CompressType::Snappy] {
-        // A client that gets no CPU for a while may miss all of them.
-        assert!((0..3).any(|_| served_beside(how) >= 20), "{how:?}");
+        // The attack lasts much longer than a busy machine holds up the client.
+        let began = Instant::now();
+        let (mut served, mut rounds) = (0, 0);
+        while began.elapsed() < Duration::from_secs(2) {
+            served += served_beside(how);
+            rounds += 1;
+        }
+        println!("{how:?}: {served} calls were served beside {rounds} rounds of four bombs");
+        assert!(served >= 20 * rounds, "{how:?}");
     }
     bed.finish();
 }

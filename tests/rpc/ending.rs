@@ -92,12 +92,6 @@ fn calls_and_their_handlers_end_at_the_deadline(bed: &Bed) {
             let is_early = status.code() == Code::ERPCTIMEDOUT && begun.elapsed() < Duration::from_millis(*ms);
             assert!(!is_early, "{ms} ms: too early: {status:?}");
         }
-        // A busy machine can only add to the delay, so one punctual call shows the timer's resolution.
-        eventually("a call ends within 5 ms of its deadline", || {
-            let begun = Instant::now();
-            let status = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).blocking().unwrap_err();
-            status.code() == Code::ERPCTIMEDOUT && begun.elapsed() < Duration::from_millis(25)
-        });
         eventually("handlers dropped", || {
             Seen::get(&seen.started) == Seen::get(&seen.dropped) + Seen::get(&seen.ended)
         });

@@ -1,7 +1,10 @@
 //! A peer dies while it writes into a process's shared-memory receive queue, which all its peers use. The others must
 //! be able to connect again.
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::Duration,
+};
 
 use libtest_mimic::Trial;
 
@@ -15,6 +18,9 @@ use crate::{
 
 /// How long new connections may take. They have to wait until the process knows that the queue is blocked.
 const BLOCKED: Duration = Duration::from_secs(2);
+
+/// Where a UCX 1.13 with assertions, such as Debian's, aborts if a peer ends while it uses the tcp lanes.
+const KNOWN_ASSERTIONS: [&str; 2] = ["tcp_ep.c:939", "uct_iface.h:884"];
 
 /// Who the survivor is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +41,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     }
     trials.push(Trial::test("kill/halfway-beside-tcp", beside_tcp));
     trials.push(Trial::test("kill/halfway-many-times", many_times));
-    trials.push(Trial::test("kill/halfway-end-under-load", ends_under_load));
+    trials.push(Trial::test("kill/halfway-end-under-load/expected-failure-ucx-may-abort-the-peer", ends_under_load));
     trials.extend(needs::without_assertions("kill/halfway-end-is-noticed", end_is_noticed));
     trials.push(Trial::test("kill/looks-halfway", looks_like_it));
     trials
@@ -253,20 +259,34 @@ fn looks_like_it() -> Outcome {
 }
 
 /// A process whose worker was retired can end in an orderly way, even with large bodies on the way over tcp.
+///
+/// Its peer should notice that as in [`end_is_noticed`]. The expected failure is that the installed UCX aborts the peer at one of
+/// the [`KNOWN_ASSERTIONS`], which it does only in some runs. Any other end of the peer fails the test.
 fn ends_under_load() -> Outcome {
-    Mixed::new(&[]).quit_under_load();
+    let (mut loaded, there) = Mixed::new(&[]).quit_under_load();
+    let Err(panic) = catch_unwind(AssertUnwindSafe(|| notices_the_end(&mut loaded, &there))) else { return Ok(()) };
+
+    let Some(log) = loaded.log_of_abort() else { resume_unwind(panic) };
+    let is_known = |line: &&str| line.contains("Assertion") && KNOWN_ASSERTIONS.iter().any(|at| line.contains(at));
+    let assertion =
+        log.lines().find(is_known).ok_or_else(|| format!("the peer has aborted for a new reason:\n{log}"))?;
+    println!("expected failure: {assertion}");
     Ok(())
 }
 
 /// The peer of that process ends all its pending operations.
 fn end_is_noticed(version: &str) -> Outcome {
     let (mut loaded, there) = Mixed::new(vec![needs::wheel(version)].leak()).quit_under_load();
-    let ended = loaded.expect_of("ended", &there);
-    assert_eq!(ended.get("pending"), "");
-    loaded.check_balance();
-    loaded.quit();
-    assert!(ended.number("rendezvous") > 0, "no rendezvous: {ended:?}");
+    notices_the_end(&mut loaded, &there);
     Ok(())
+}
+
+fn notices_the_end(loaded: &mut Peer, id: &str) {
+    let ended = loaded.expect_of("ended", id);
+    assert_eq!(ended.get("pending"), "");
+    assert!(ended.number("rendezvous") > 0, "no rendezvous: {ended:?}");
+    loaded.check_balance();
+    loaded.quit_excusing(None);
 }
 
 /// The number of retired workers is limited. If there are too many, one of them ends, with all its connections.

@@ -4,6 +4,7 @@ use std::{
     collections::VecDeque,
     fmt::Write as _,
     io::{BufRead, BufReader, Write},
+    os::unix::process::ExitStatusExt,
     path::PathBuf,
     process::{ChildStdin, Command, Stdio},
     sync::{
@@ -260,6 +261,12 @@ impl Peer {
         self.log()
     }
 
+    /// Waits for the end of a peer that has failed. Returns its log if it has aborted, as UCX does at an assertion.
+    pub(crate) fn log_of_abort(&mut self) -> Option<String> {
+        let status = self.child.wait_up_to(*SOON);
+        (status.signal() == Some(Signal::ABORT.as_raw())).then(|| self.final_log())
+    }
+
     #[track_caller]
     fn fail(&mut self, text: &str) -> ! {
         let log = self.final_log();
@@ -327,12 +334,12 @@ impl Peer {
     }
 
     /// Lets it end by itself, which it must do well.
-    pub(crate) fn quit(self) {
+    pub(crate) fn quit(mut self) {
         self.quit_excusing(None);
     }
 
     /// The same, but it may fail with this text in its log.
-    pub(crate) fn quit_excusing(mut self, excuse: Option<&str>) {
+    pub(crate) fn quit_excusing(&mut self, excuse: Option<&str>) {
         self.say("quit");
         let status = self.child.wait_up_to(*SOON);
         if !status.success() && !excuse.is_some_and(|text| self.final_log().contains(text)) {

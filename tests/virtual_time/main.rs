@@ -7,6 +7,7 @@
 
 mod age;
 mod clock;
+mod cluster;
 mod faults;
 mod overload;
 mod relay;
@@ -34,6 +35,8 @@ const DIRECT: &[Network] = &[Network::Unix, Network::SharedMemory];
 const WITH_GRPC: &[Network] = &[Network::Unix];
 /// A plain socket has no heartbeats.
 const WITH_HEARTBEATS: &[Network] = &[Network::SharedMemory];
+/// The kernel accepts a plain socket without its server.
+const WITH_HANDSHAKE: &[Network] = &[Network::SharedMemory];
 
 struct Case {
     name: &'static str,
@@ -53,6 +56,7 @@ macro_rules! case {
 const CASES: &[Case] = &[
     case!(faults::calls_keep_their_promises_under_faults, ALL, 10),
     case!(timing::each_call_and_its_handler_end_at_their_own_deadline, ALL, 3),
+    case!(timing::a_call_ends_within_5_ms_of_its_deadline, ALL, 3),
     case!(timing::a_calls_timeout_covers_its_stream_and_the_channels_only_the_opening, ALL, 3),
     case!(timing::retries_back_off_and_end_at_the_deadline, ALL, 3),
     case!(timing::a_hedge_goes_to_another_server_on_time_and_the_loser_is_cancelled, ALL, 3),
@@ -63,6 +67,9 @@ const CASES: &[Case] = &[
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
     case!(timing::a_shutdown_waits_briefly_for_a_paused_client_which_loses_no_call, DIRECT, 2),
+    case!(cluster::the_first_burst_waits_briefly_for_more_servers_than_the_first, WITH_HANDSHAKE, 2),
+    case!(cluster::the_faster_channel_of_a_group_gets_the_calls, DIRECT, 2),
+    case!(cluster::keys_stay_with_their_servers_in_a_list_that_exceeds_the_descriptors, DIRECT, 1),
     case!(overload::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
     case!(overload::the_onset_wastes_little_work, DIRECT, 1),
     case!(overload::a_method_that_becomes_expensive_is_noticed, DIRECT, 1),

@@ -42,6 +42,16 @@ pub(crate) fn each_call_and_its_handler_end_at_their_own_deadline(world: &mut Wo
     }
 }
 
+pub(crate) fn a_call_ends_within_5_ms_of_its_deadline(world: &mut World) {
+    world.add_server(Pace::Hangs);
+    let client = world.client(|channel| channel);
+    for id in 0..10 {
+        let (result, took) = world.block_on(client.echo(request(id, HOUR)).timeout(ms(20)));
+        assert_eq!(result.unwrap_err().code(), Code::ERPCTIMEDOUT);
+        assert!((ms(20)..ms(25)).contains(&took), "{took:?}");
+    }
+}
+
 pub(crate) fn a_calls_timeout_covers_its_stream_and_the_channels_only_the_opening(world: &mut World) {
     world.add_server(Pace::Awaits);
     let client = world.client(|channel| channel.timeout(ms(1000)));

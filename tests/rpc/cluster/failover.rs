@@ -12,7 +12,6 @@ pub const CASES: &[Case] = cases![
     a_majority_that_fails_is_passed_over,
     a_slow_call_or_one_bad_key_moves_no_other_keys,
     open_streams_are_load,
-    the_first_burst_is_not_left_to_the_first_server,
     when_the_last_server_goes_the_others_are_dialled_at_once,
     a_server_that_starts_late_costs_no_call_and_gets_its_keys,
     a_subset_takes_spare_servers_and_gives_them_back,
@@ -69,23 +68,6 @@ fn open_streams_are_load(bed: &Bed) {
     assert!(channel.health().iter().all(|server| server.in_flight == 0), "a stream waits for no answer");
     drop(streams);
     eventually("there is capacity again", || chat().is_ok());
-}
-
-fn the_first_burst_is_not_left_to_the_first_server(bed: &Bed) {
-    let late = [(); 3].map(|()| Replica::at(bed, "auto://127.0.0.1:0", "late"));
-    let [first] = replicas(bed);
-    let name = format!("list://{first},{}", late.each_ref().map(Replica::to_string).join(","));
-    // The channel waits only briefly, so a busy machine may need several attempts.
-    eventually("the burst is shared", || {
-        // Only `auto://` needs the server to open a connection.
-        let (blocked, channel) = (super::restarts::block(&bed.server), lazy(bed, Channel::cluster(&name)));
-        let calls: Vec<_> = (0..100).map(|_| call(&channel).into_future()).collect();
-        eventually("the first is open", || channel.stats().connects > 0);
-        std::thread::sleep(10 * MS);
-        drop(blocked);
-        calls.into_iter().map(|call| channel.block_on(call).unwrap()).filter(|answer| answer.payload == "a").count()
-            <= 60
-    });
 }
 
 fn when_the_last_server_goes_the_others_are_dialled_at_once(bed: &Bed) {

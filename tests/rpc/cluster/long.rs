@@ -49,8 +49,9 @@ fn called(channel: &Channel) -> usize {
     channel.health().iter().filter(|server| server.calls > 0).count()
 }
 
-/// Sends one call to the point of each server on a new ring. Returns how many servers got none.
-fn servers_missed_by_a_ring(bed: &Bed, server: &ReplicaProcess, count: usize) -> usize {
+/// Sends one call to the point of each server on a new ring. `tests/virtual_time` checks that no key moves, which one
+/// does here if a busy machine makes its server take a second to connect.
+fn call_all_on_a_ring(bed: &Bed, server: &ReplicaProcess, count: usize) {
     eventually("the last channel is gone", || bed.client.stats().connections == 0);
     let name = list(bed, hosts(&server.address, count));
     let ring = lazy(bed, Channel::cluster(name).balance(Balance::Ring(Hash::Murmur3)).ring_points(1));
@@ -62,10 +63,6 @@ fn servers_missed_by_a_ring(bed: &Bed, server: &ReplicaProcess, count: usize) ->
         let calls = codes.iter().map(|code| call(&ring).request_code(*code).timeout(100 * SECOND).into_future());
         ring.block_on(all(calls, |_, result| drop(result.unwrap())));
     }
-
-    let missed = codes.len().abs_diff(called(&ring));
-    println!("the ring missed {missed} servers");
-    missed
 }
 
 fn a_long_list_reaches_every_server_and_leaves_descriptors(bed: &Bed) {
@@ -80,9 +77,7 @@ fn a_long_list_reaches_every_server_and_leaves_descriptors(bed: &Bed) {
         eventually("idle connections close", || channel.transports().len() <= 256);
         drop(channel);
 
-        // A key moves if its server takes a second to connect, which a busy machine can cause.
-        let mut missed = (0..3).map(|_| servers_missed_by_a_ring(bed, &server, count));
-        assert!(missed.any(|missed| missed == 0), "keys keep going to other servers");
+        call_all_on_a_ring(bed, &server, count);
     };
     let mut most = 0;
     std::thread::scope(|scope| {

@@ -1,9 +1,6 @@
 //! Calls to many servers at once, and groups of channels.
 
-use testkit::{
-    echo::{Service, Way},
-    wait::Wait,
-};
+use testkit::echo::{Service, Way};
 use ucrpc::cluster::{Balance, Group, feed};
 
 use super::*;
@@ -73,11 +70,7 @@ fn a_group_avoids_bad_channels_and_runs_no_call_twice(bed: &Bed) {
     let [a, b] = replicas(bed);
     let to = |address: String| lazy(bed, Channel::builder(address));
     let group = Group::new([to(a.to_string()), to(b.to_string())]);
-    b.mood.millis.store(200, SeqCst);
     eventually("both have answered", || !who(call(&group)).is_empty() && a.runs() > 0 && b.runs() > 0);
-    // One answer that a busy machine delays makes "a" the slower one for a while.
-    Wait::up_to(60 * SECOND)
-        .blocking("the faster channel gets the calls", || (0..50).filter(|_| who(call(&group)) == "a").count() >= 45);
     for _ in 0..20 {
         assert_eq!(who(call(&Group::new([to(a.to_string()), to(bed.fixed_address().to_string())]))), "a");
     }

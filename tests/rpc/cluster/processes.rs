@@ -13,7 +13,7 @@ pub const EVERYWHERE: &[Case] = cases![servers_that_stop_in_turn_lose_no_call];
 /// For all transports but `mem://`.
 pub const BETWEEN: &[Case] = cases![a_killed_server_loses_only_its_calls_that_may_not_be_repeated];
 
-pub const ON_SHARED_MEMORY: &[Case] = cases![calls_stay_on_this_host_until_its_server_is_loaded];
+pub const ON_SHARED_MEMORY: &[Case] = cases![the_server_on_this_host_is_near_unless_the_program_names_another];
 
 /// What a [`ReplicaProcess`] runs.
 pub const CHILDREN: &[Case] = cases![serve];
@@ -106,8 +106,9 @@ fn servers_that_stop_in_turn_lose_no_call(bed: &Bed) {
     assert_eq!(runs + servers.iter().map(Replica::runs).sum::<u64>(), answers, "each call ran once");
 }
 
-/// Two servers play other hosts: they are reached over TCP, and their answers take longer.
-fn calls_stay_on_this_host_until_its_server_is_loaded(bed: &Bed) {
+/// Two servers play other hosts: they are reached over TCP, and their answers take longer. `tests/simulation` has the shares
+/// of calls that a near server gets.
+fn the_server_on_this_host_is_near_unless_the_program_names_another(bed: &Bed) {
     let here = ReplicaProcess::start(bed, bed.address(), "here", 1);
     let far = [(); 2].map(|()| ReplicaProcess::start(bed, "tcp://127.0.0.1:0", "far", 20));
     let builder = || Channel::cluster(format!("list://{},{} zone=b,{}", here.address, far[0].address, far[1].address));
@@ -123,13 +124,7 @@ fn calls_stay_on_this_host_until_its_server_is_loaded(bed: &Bed) {
     let near = |channel: &Channel| channel.health().into_iter().filter(|at| at.is_near).map(|at| at.why + &at.tag);
     let channel = warm(builder());
     assert_eq!(near(&channel).collect::<Vec<_>>(), ["near: shared memory"]);
-    // One answer that a busy machine delays makes its server look slow for a while, so each share may take several attempts.
-    eventually("single calls stay on this host", || one_by_one(&channel) >= 95);
-    eventually("a burst also goes to the others", || {
-        let (calls, mut shared) = ((0..200).map(|_| call(&channel).into_future()), 0);
-        channel.block_on(all(calls, |_, answer| shared += usize::from(is_shared(answer))));
-        (67..=190).contains(&shared)
-    });
+
     let zoned = warm(builder().near(|server| server.get("zone") == Some("b")));
     assert!(near(&zoned).map(|why| why.ends_with("zone=b")).eq([true]));
     let without = one_by_one(&zoned);

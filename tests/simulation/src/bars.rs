@@ -268,6 +268,24 @@ fn calls_stay_near_until_that_server_is_loaded() {
     bar("near and overloaded: p99 / without", near(3, 1.5, true).1 / near(3, 1.5, false).1, ..=1.2);
 }
 
+/// One server answers in 1 ms, and two in 20 ms. Returns the % that the quick one gets of single calls, and of a burst.
+fn quick_one(is_near: bool) -> (f64, f64) {
+    let servers = [MS, 20 * MS, 20 * MS].map(|service| Server::new(1000, service)).to_vec();
+    let mut w = World::new(P2c, 10.0, 1, servers, 50 * US, seed());
+    w.clients[0].links[0].near = is_near;
+    w.at(100 * S, |w| (0..200).for_each(|_| w.call(0)));
+    w.run(101 * S);
+    (w.share(S..100 * S, 0..1), w.share(100 * S..100 * S + 1, 0..1))
+}
+
+#[test]
+fn single_calls_stay_near_and_a_burst_also_goes_to_the_others() {
+    let (single, burst) = quick_one(true);
+    bar("near: % of single calls", single, 95.0..);
+    bar("near: % of a burst", burst, 33.5..=95.0);
+    bar("quick but not near: % of single calls", quick_one(false).0, ..=80.0);
+}
+
 #[test]
 fn new_servers_get_their_part_at_once() {
     let mut w = fleet(P2c, 10, 20, MS, 0.3);
