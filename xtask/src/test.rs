@@ -69,9 +69,8 @@ impl Args {
         steps::TIERS.iter().filter(|(tier, _)| is_chosen(*tier)).flat_map(|(_, steps)| *steps).collect()
     }
 
-    fn lines(&self, step: &Step) -> &'static [&'static str] {
-        let is_long = self.all || self.rdma || !(self.steps.is_empty() || self.ci);
-        if is_long && !step.long.is_empty() { step.long } else { step.lines }
+    fn is_long(&self) -> bool {
+        self.all || self.rdma || !(self.steps.is_empty() || self.ci)
     }
 
     /// Returns true if the exit code may be 0 although this step could not run.
@@ -157,7 +156,9 @@ fn in_foreground(step: &'static Step, built: Option<Built>, args: &Args) -> Done
         }
         None => check_needs(step).and_then(|()| run::timed_lines(step.builds, Mode::Foreground, &mut cpu)),
     };
-    let result = result.and_then(|()| run::timed_lines(args.lines(step), Mode::Foreground, &mut cpu));
+    let commands = step.commands(args.is_long());
+    let lines: Vec<&str> = commands.iter().map(String::as_str).collect();
+    let result = result.and_then(|()| run::timed_lines(&lines, Mode::Foreground, &mut cpu));
     Done { step, result, background, took: started.elapsed(), cpu }
 }
 

@@ -1,6 +1,6 @@
 //! The steps that `--ci` adds. With the default steps and the lints, they should stay below 40 minutes on two cores.
 
-use super::step::{STEP, Step};
+use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, LIBCLANG,
     MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK,
@@ -19,20 +19,17 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- --skip=the_programs_",
             "cargo test --workspace --test compare_hosts -- --ignored",
         ],
-        long: &[
+        long: Long::Runs(&[
             "UCRPC_LONG=1 cargo test --workspace --no-fail-fast",
             "cargo test --workspace --test compare_hosts -- --ignored",
-        ],
+        ]),
         ..STEP
     },
     Step {
         name: "no-ucx",
         about: "the examples in the documentation with UCX switched off; in the long form, also the unit tests",
         lines: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src"],
-        long: &[
-            "UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::",
-            "UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src",
-        ],
+        long_adds: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
         ..STEP
     },
     Step {
@@ -43,10 +40,7 @@ pub(super) const STEPS: &[Step] = &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored versions/",
         ],
-        long: &[
-            "sh xtask/scripts/wheels.sh",
-            "UCRPC_LONG=1 cargo test --workspace --test two_process -- --ignored versions/",
-        ],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
@@ -58,11 +52,7 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
             "cargo test --workspace --test doctor -- --ignored",
         ],
-        long: &[
-            "sh xtask/scripts/wheels.sh",
-            "UCRPC_LONG=1 cargo test --workspace --test two_process -- --ignored netns/",
-            "cargo test --workspace --test doctor -- --ignored",
-        ],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
@@ -87,12 +77,12 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
              prlimit --memlock=1073741824 cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
-        long: &[
+        long: Long::Runs(&[
             "cargo xtask card cargo test --workspace --test verbs",
             "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 cargo xtask card \
              cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",
-        ],
+        ]),
         ..STEP
     },
     Step {
@@ -100,8 +90,8 @@ pub(super) const STEPS: &[Step] = &[
         about: "tests over RDMA in virtual machines with Soft-RoCE",
         needs: crate::rdma_vm::NEEDS,
         // Virtual machines are slow without KVM.
-        lines: &["UCRPC_RDMA_SHORT=1 bash xtask/scripts/rdma.sh"],
-        long: &["bash xtask/scripts/rdma.sh"],
+        lines: &["bash xtask/scripts/rdma.sh"],
+        long: Long::Unsets("UCRPC_RDMA_SHORT"),
         ..STEP
     },
     Step {
@@ -123,7 +113,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "gRPC with Python's grpcio, rolling restarts behind nginx, and JSON with curl",
         needs: &[CURL, GRPCIO, NGINX],
         lines: &["cargo test --workspace --test grpc --test convert -- --ignored"],
-        long: &["UCRPC_LONG=1 cargo test --workspace --test grpc --test convert -- --ignored"],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
@@ -151,15 +141,11 @@ pub(super) const STEPS: &[Step] = &[
         about: "today's build talks to the oldest and the newest release, in both directions; in the long form, to each one",
         needs: &[UCX, HISTORY],
         lines: &[
-            "UCRPC_RELEASED_SHORT=1 sh xtask/scripts/released.sh",
-            "UCRPC_RELEASED_SHORT=1 cargo test --workspace --test two_process -- --ignored released",
-            "UCRPC_RELEASED_SHORT=1 cargo test --workspace --test released -- --ignored",
-        ],
-        long: &[
             "sh xtask/scripts/released.sh",
             "cargo test --workspace --test two_process -- --ignored released",
             "cargo test --workspace --test released -- --ignored",
         ],
+        long: Long::Unsets("UCRPC_RELEASED_SHORT"),
         ..STEP
     },
     Step {
@@ -174,15 +160,11 @@ pub(super) const STEPS: &[Step] = &[
         about: "the licences and sources of dependencies; the long form also asks the internet for advisories",
         needs: &[DENY],
         lines: &[
-            "cargo-deny --log-level error check licenses bans sources",
-            "cd raft && cargo-deny --log-level error check licenses bans sources",
-            "cd python && cargo-deny --log-level error check licenses bans sources",
+            "cargo-deny --log-level error check ${UCRPC_LONG:+advisories} licenses bans sources",
+            "cd raft && cargo-deny --log-level error check ${UCRPC_LONG:+advisories} licenses bans sources",
+            "cd python && cargo-deny --log-level error check ${UCRPC_LONG:+advisories} licenses bans sources",
         ],
-        long: &[
-            "cargo-deny --log-level error check",
-            "cd raft && cargo-deny --log-level error check",
-            "cd python && cargo-deny --log-level error check",
-        ],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
@@ -235,10 +217,11 @@ pub(super) const STEPS: &[Step] = &[
             "sh xtask/scripts/raft-released.sh",
         ],
         lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
-        long: &[
+        long: Long::Runs(&[
             "UCRPC_LONG=1 sh xtask/scripts/raft-released.sh",
             "cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3",
-        ],
+        ]),
+        ..STEP
     },
     Step {
         name: "python",
@@ -249,11 +232,8 @@ pub(super) const STEPS: &[Step] = &[
             "sh xtask/scripts/python.sh build",
         ],
         lines: &["sh xtask/scripts/python.sh test"],
-        long: &[
-            "UCRPC_LONG=1 sh xtask/scripts/python.sh test",
-            "sh xtask/scripts/python.sh fuzz 60",
-            "sh xtask/scripts/python.sh models",
-        ],
+        long: FULL_COUNTS,
+        long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
     },
     Step {
         name: "instructions",
@@ -265,11 +245,8 @@ pub(super) const STEPS: &[Step] = &[
             "cargo run --release -p instructions",
             "ulimit -n 11000 && cargo run --release -p instructions --example pick",
         ],
-        long: &[
-            "cargo run --release -p instructions",
-            "ulimit -n 11000 && cargo run --release -p instructions --example pick",
-            "UCX_TLS=posix cargo run --release -p instructions --example sharing",
-        ],
+        long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
+        ..STEP
     },
     Step {
         name: "msrv",

@@ -1,6 +1,6 @@
 //! The steps of plain `cargo xtask test`. They share one debug build, and take at most ten minutes on two cores with it.
 
-use super::step::{STEP, Step};
+use super::step::{Long, STEP, Step};
 use crate::{card, need::ANY_UCX};
 
 pub(super) const STEPS: &[Step] = &[
@@ -47,7 +47,9 @@ pub(super) const STEPS: &[Step] = &[
         // Under this limit, UCX's queues are small, and it starts much faster. Most cases wait, so more run than there are cores.
         lines: &["UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card prlimit --memlock=1073741824 \
                   cargo test --workspace --test contract --test rpc --no-fail-fast -- --test-threads=$((2*$(nproc)))"],
-        long: &["UCRPC_TEST_RDMA=1 cargo xtask card cargo test --workspace --test contract --test rpc --no-fail-fast"],
+        long: Long::Runs(&[
+            "UCRPC_TEST_RDMA=1 cargo xtask card cargo test --workspace --test contract --test rpc --no-fail-fast",
+        ]),
         ..STEP
     },
 ];
