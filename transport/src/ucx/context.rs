@@ -88,6 +88,13 @@ impl Scope {
         settings
     }
 
+    /// The index of the GID, if UCX would pass over one of the scope's ports without it.
+    fn gid_index(&self, root: &Path, usable: &[&str], written: &conf::Written) -> Option<(&'static str, String)> {
+        let chosen: Vec<_> = self.ports().iter().map(|port| port.name.as_str()).collect();
+        let index = gids::needed_index(root, if chosen.is_empty() { usable } else { &chosen }, written)?;
+        Some(("IB_GID_INDEX", index.to_string()))
+    }
+
     /// Fails if one of the chosen ports is not among those that UCX has `found`.
     fn check(&self, found: impl Fn(&str) -> bool) -> Result<(), FallbackReason> {
         let Some(PortAddress { name, .. }) = self.ports().iter().find(|port| !found(&port.name)) else { return Ok(()) };
@@ -234,6 +241,8 @@ impl Context {
             return Err(down.clone());
         }
         scope.check(|port| usable.as_ref().is_ok_and(|usable| usable.contains(&port)))?;
+        let mut of_scope = scope.settings(ucx);
+        of_scope.extend(scope.gid_index(root, usable.as_deref().unwrap_or_default(), &chosen));
         let usable = lanes::allows_rdma(allowed).then_some(usable);
         let port_count = usable.as_ref().and_then(|ports| ports.as_ref().ok()).map(|ports| ports.len() as u64);
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
@@ -247,7 +256,6 @@ impl Context {
         // The unified mode only shortens worker addresses, by leaving out the lengths with which we check them.
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
         let changes = changes.chain(uncached::settings(root, ucx.version()));
-        let of_scope = scope.settings(ucx);
         let changes = changes.chain(of_scope.iter().map(|(name, value)| (*name, value.as_str())));
         let (unused, of_ucp) =
             init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, scope, usable, &error))?;

@@ -32,10 +32,7 @@ impl PortAddress {
         let folder = folder_of(root, name);
         let is_infiniband = line(&folder.join("link_layer")).is_some_and(|layer| layer == "InfiniBand");
         let entry = |index: u8| {
-            let gid: Ipv6Addr = line(&folder.join(format!("gids/{index}")))?.parse().ok()?;
-            if gid.is_unspecified() {
-                return None;
-            }
+            let gid = gid_at(&folder, index)?;
             let kind = match line(&folder.join(format!("gid_attrs/types/{index}"))).as_deref() {
                 _ if is_infiniband => GidKind::InfiniBand,
                 Some("RoCE v2") => GidKind::RoceV2,
@@ -76,6 +73,23 @@ impl PortAddress {
         }
         files
     }
+}
+
+/// An entry of the table of the port in this folder, unless it is empty.
+fn gid_at(folder: &Path, index: u8) -> Option<Ipv6Addr> {
+    line(&folder.join(format!("gids/{index}")))?.parse().ok().filter(|gid: &Ipv6Addr| !gid.is_unspecified())
+}
+
+/// The value of `UCX_IB_GID_INDEX` that a context for these ports needs.
+///
+/// Without one, UCX passes over a port whose first entry is empty, as it is in a container with a macvlan. The index holds for all
+/// ports of a context, so there is none if it would change the address of any.
+pub(super) fn needed_index(root: &Path, ports: &[&str], settings: &Written) -> Option<u8> {
+    let has_entry = |port: &str, index| gid_at(&folder_of(root, port), index).is_some();
+    let index_of = |port: &str| Some(PortAddress::read(root, port, settings)?.index);
+
+    let index = ports.iter().filter(|port| !has_entry(port, 0)).find_map(|port| index_of(port))?;
+    ports.iter().all(|port| index_of(port).map_or(!has_entry(port, index), |own| own == index)).then_some(index)
 }
 
 /// The folder of a port in sysfs.
@@ -180,6 +194,24 @@ mod tests {
 
         machine.write("sys/class/infiniband/mlx5_0/ports/1/link_layer", "InfiniBand");
         assert_eq!(index("", ""), Some(0));
+    }
+
+    #[test]
+    fn ucx_gets_an_index_only_if_it_needs_one_that_suits_all_ports() {
+        let machine = Machine::mlx5(5);
+        for (card, index) in [(0, 0), (0, 5), (1, 5), (2, 5), (3, 9)] {
+            let gid = if index == 0 { "fe80::1".to_owned() } else { format!("::ffff:10.{card}.0.7") };
+            machine.set_gid(&format!("mlx5_{card}"), index, &gid, "RoCE v2");
+        }
+
+        let index = |ports: &str, subnets: &str| {
+            let settings = Written::from([("UCX_IB_ROCE_SUBNETS".to_owned(), subnets.to_owned())]);
+            needed_index(machine.root(), &ports.split(' ').collect::<Vec<_>>(), &settings)
+        };
+        assert_eq!(index("mlx5_0:1", "all"), None);
+        assert_eq!(index("mlx5_4:1 mlx5_0:1 mlx5_1:1 mlx5_2:1", "all"), Some(5));
+        assert_eq!(index("mlx5_1:1 mlx5_3:1", "all"), None);
+        assert_eq!(index("mlx5_1:1 mlx5_2:1", "10.1.0.0/16"), None);
     }
 
     #[test]
