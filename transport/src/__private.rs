@@ -23,7 +23,7 @@ pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender 
 pub use crate::shared::reads::CardReads;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
-pub use crate::ucx::{PortStatus, rdma_ports};
+pub use crate::ucx::{PortStatus, is_port_listed, queue_pair_limit, rdma_ports};
 use crate::{
     ConnectionConfig, ConnectionInfo, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting,
     shared::connection::Rest,

@@ -49,6 +49,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod uncached;
+mod verbs;
 mod window;
 mod worker;
 
@@ -65,10 +66,11 @@ pub(crate) use lent::Rendezvous;
 pub(crate) use neighbours::{usable_address, with_namespaces};
 pub(crate) use op::{Mode, Payload, Sent};
 pub(crate) use ports::Fit;
-pub use ports::{PortStatus, rdma_ports};
+pub use ports::{PortStatus, is_port_listed, rdma_ports};
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use start::Start;
 pub(crate) use survey::{Survey, Surveyed};
+pub use verbs::queue_pair_limit;
 pub(crate) use window::Windows;
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 

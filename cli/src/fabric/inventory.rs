@@ -60,7 +60,7 @@ fn ports(machine: &Machine) -> Vec<Port> {
     for device in devices::with_gids(machine, Some(GIDS)) {
         for port in &device.ports {
             let state = match port.status {
-                PortStatus::Excluded => continue,
+                PortStatus::Excluded | PortStatus::NoVerbs => continue,
                 PortStatus::NoDeviceFile => State::NoDeviceFile,
                 PortStatus::Down(_) => State::Down,
                 PortStatus::Usable => State::Usable,

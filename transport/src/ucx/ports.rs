@@ -26,6 +26,8 @@ pub(super) const FRESH: Duration = Duration::from_millis(100);
 pub enum PortStatus {
     /// `UCX_NET_DEVICES` excludes it.
     Excluded,
+    /// The kernel offers no verbs for its device, as for the management devices of ConnectX-8.
+    NoVerbs,
     /// The process cannot open its device.
     NoDeviceFile,
     /// It is in this state, such as `down` or `init`.
@@ -74,10 +76,10 @@ impl States {
     }
 
     fn status(&self, root: &Path, devices: &str, port: &str) -> PortStatus {
-        if !is_allowed(devices, port) {
+        if !is_port_listed(devices, port) {
             PortStatus::Excluded
-        } else if !may_open(root, device_of(port)) {
-            PortStatus::NoDeviceFile
+        } else if let Err(obstacle) = check_access(root, device_of(port)) {
+            obstacle
         } else if !self.is_up(port) {
             PortStatus::Down(self.0[port].clone())
         } else {
@@ -93,12 +95,13 @@ impl States {
         let no_device = |text: String| Err(FallbackReason::NoDevice(text.into()));
         let Some(example) = self.0.keys().next() else { return no_device("this machine has no rdma port".into()) };
 
-        let mut ports: Vec<&str> = self.0.keys().map(String::as_str).filter(|port| is_allowed(devices, port)).collect();
+        let mut ports: Vec<&str> =
+            self.0.keys().map(String::as_str).filter(|port| is_port_listed(devices, port)).collect();
         let Some(&first) = ports.first() else {
             return no_device(format!("UCX_NET_DEVICES={devices} allows no rdma port: name one, such as {example}"));
         };
 
-        ports.retain(|port| may_open(root, device_of(port)));
+        ports.retain(|port| check_access(root, device_of(port)).is_ok());
         if ports.is_empty() {
             let device = device_of(first);
             return no_device(format!("this process cannot open {device}: give it access to /dev/infiniband/uverbs*"));
@@ -127,25 +130,48 @@ fn device_of(port: &str) -> &str {
     port.split(':').next().unwrap_or_default()
 }
 
-/// Returns true if this value of `UCX_NET_DEVICES` allows a port.
-fn is_allowed(devices: &str, port: &str) -> bool {
+/// Returns true if this value of `UCX_NET_DEVICES` allows a port such as `mlx5_0:1`.
+pub fn is_port_listed(devices: &str, port: &str) -> bool {
     let (excludes, list) = devices.strip_prefix('^').map_or((false, devices), |list| (true, list));
-    let is_named = list.split(',').any(|name| ["", "all", port, device_of(port)].contains(&name.trim()));
-    is_named != excludes
+    let mut entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty()).peekable();
+    if entries.peek().is_none() {
+        return true;
+    }
+
+    entries.any(|entry| entry == "all" || stands_for(entry, port) || stands_for(entry, device_of(port))) != excludes
+}
+
+/// As in UCX 1.22's `ucs_config_array_expand_range`, an entry may have one range, such as `mlx5_[0-11]:1`. It stands for numbers
+/// without leading zeros.
+fn stands_for(entry: &str, name: &str) -> bool {
+    let number = |text: &str| text.parse::<u64>().ok().filter(|_| !text.starts_with('+'));
+    let is_in_range = || {
+        let (prefix, rest) = entry.split_once('[')?;
+        let (range, suffix) = rest.split_once(']')?;
+        let (first, last) = range.split_once('-')?;
+
+        let digits = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+        let own = number(digits).filter(|own| own.to_string() == digits)?;
+        Some((number(first)?..=number(last)?).contains(&own))
+    };
+    entry == name || is_in_range() == Some(true)
 }
 
 /// A container sees all devices of its host in sysfs, but has only the device files that it was given.
-fn may_open(root: &Path, device: &str) -> bool {
+fn check_access(root: &Path, device: &str) -> Result<(), PortStatus> {
     let files = root.join("dev/infiniband");
-    let mut verbs = std::fs::read_dir(root.join("sys/class/infiniband_verbs")).into_iter().flatten().flatten();
-    let own =
-        verbs.find(|entry| std::fs::read_to_string(entry.path().join("ibdev")).is_ok_and(|name| name.trim() == device));
+    let verbs = std::fs::read_dir(root.join("sys/class/infiniband_verbs")).into_iter().flatten().flatten();
+    let owners: Vec<_> = verbs.map(|entry| (gids::line(&entry.path().join("ibdev")), entry.file_name())).collect();
 
-    match own {
-        Some(entry) => access(files.join(entry.file_name()), Access::READ_OK | Access::WRITE_OK).is_ok(),
+    let may_open = match owners.iter().find(|(owner, _)| owner.as_deref() == Some(device)) {
+        Some((_, file)) => access(files.join(file), Access::READ_OK | Access::WRITE_OK).is_ok(),
+        None if !owners.is_empty() && owners.iter().all(|(owner, _)| owner.is_some()) => {
+            return Err(PortStatus::NoVerbs);
+        }
         // libibverbs may still learn the file's name over netlink.
         None => files.exists(),
-    }
+    };
+    if may_open { Ok(()) } else { Err(PortStatus::NoDeviceFile) }
 }
 
 /// How well a context suits the ports that are up.
@@ -311,6 +337,37 @@ mod tests {
     }
 
     #[test]
+    fn a_range_allows_what_ucx_expands_it_to() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let (first, last, width) = (random.u8(..14), random.u8(..14), random.usize(..3));
+            let (negation, suffix) = (["", "^"][random.usize(..2)], ["", ":1", ":2", "0"][random.usize(..4)]);
+            let range = format!("{negation}eth0,mlx5_[{first:0width$}-{last}]{suffix}");
+            let names: String = (first..=last).map(|number| format!(",mlx5_{number}{suffix}")).collect();
+
+            for port in (0..14).map(|number| format!("mlx5_{number}:1")).chain(["mlx5_01:1".to_owned()]) {
+                let expected = is_port_listed(&format!("{negation}eth0{names}"), &port);
+                assert_eq!(is_port_listed(&range, &port), expected, "{range} {port}");
+            }
+        }
+
+        for other in ["mlx5_[1]", "mlx5_[0-]", "mlx5_[+0-2]", "mlx[5-5]_[0-2]", "mlx5_[0-2", "mlx5_0,"] {
+            assert!(!is_port_listed(other, "mlx5_1:1"), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_device_that_the_kernel_gives_no_verbs_is_not_usable() {
+        let machine = Machine::mlx5(1);
+        machine.set_state("smi0", ACTIVE);
+        let statuses = || rdma_ports(machine.root(), "").into_iter().map(|(_, status)| status).collect::<Vec<_>>();
+        assert_eq!(statuses(), [PortStatus::Usable, PortStatus::NoVerbs]);
+
+        std::fs::remove_dir_all(machine.root().join("sys/class/infiniband_verbs")).expect("a folder");
+        assert_eq!(statuses(), [PortStatus::Usable, PortStatus::Usable], "without that folder, nothing is known");
+    }
+
+    #[test]
     fn a_port_is_usable_if_it_is_allowed_can_be_opened_and_is_up() {
         let machine = Machine::mlx5(4);
         machine.set_state("mlx5_1", DOWN);
@@ -322,6 +379,8 @@ mod tests {
             ("all", Ok("mlx5_0:1 mlx5_3:1")),
             ("mlx5_1:1,mlx5_0:1", Ok("mlx5_0:1")),
             ("^mlx5_0", Ok("mlx5_3:1")),
+            ("mlx5_[0-1]", Ok("mlx5_0:1")),
+            ("^mlx5_[0-0]:1", Ok("mlx5_3:1")),
             ("eth0, mlx5_1", Err("the rdma port mlx5_1:1 is down")),
             ("^mlx5_0:1,mlx5_3:1", Err("the rdma port mlx5_1:1 is down")),
             ("mlx5_2:1", Err("no rdma on this side: this process cannot open mlx5_2")),
