@@ -1,18 +1,22 @@
 //! `ucrpc fabric`: checks and measures every host and rail of a cluster.
 //!
 //! Each host runs an [`agent`], which starts a [`probe`] process for one port at a time. One [`coordinator`] gives them orders over TCP,
-//! which [`guard`] authenticates. [`rails`], [`plan`] and [`diagnosis`] make its decisions, without I/O. This file decides which of
-//! those roles a process has.
+//! which [`guard`] authenticates. [`examination`] is the course of a run. [`selection`], [`rails`], [`wiring`], [`layout`], [`plan`] and
+//! [`diagnosis`] make its decisions, without I/O. This file decides which of those roles a process has.
 
 mod agent;
 mod cluster;
 mod coordinator;
 mod counters;
 mod diagnosis;
+mod examination;
 mod finding;
 mod guard;
+mod hostfile;
 mod inventory;
 mod launcher;
+mod layout;
+mod names;
 mod page;
 mod plan;
 mod probe;
@@ -21,14 +25,15 @@ mod rails;
 mod remote;
 mod report;
 mod roster;
+mod selection;
 #[cfg(test)]
 mod simulation;
 mod summary;
 mod survey;
 mod trial;
+mod wiring;
 
 use std::{
-    collections::BTreeSet,
     fs::File,
     io,
     net::{Ipv4Addr, SocketAddr},
@@ -56,7 +61,7 @@ use self::{
 use crate::{
     doctor::machine::Machine,
     exit::{Done, Exit, Failure},
-    out, perf, process, servers, units,
+    out, perf, process, units,
 };
 
 pub(crate) const HELP: &str = "\
@@ -64,21 +69,20 @@ Examples:
   ucrpc fabric                                      # a trial with four processes on this host
   srun -N 64 --ntasks-per-node 1 -c 4 ucrpc fabric --html fabric.html
   mpirun -H node1,node2,node3 --bind-to none ucrpc fabric --first node1
+  torchrun --nnodes 8 --rdzv-backend c10d --rdzv-endpoint node1 --no-python ucrpc fabric
   ucrpc fabric --agent                              # on each host, and then on any host:
-  ucrpc fabric list://node1:7472,node2:7472,node3:7472
+  ucrpc fabric list://node1,node2,node3 --ports ^mlx5_2
   ucrpc fabric dns://ucrpc-fabric:7472 --json | jq .findings
 
 All hosts need the same cluster key, in ~/.config/ucrpc/key or in the file that UCRPC_KEY_FILE names. A run loads each port fully \
 for about a second. docs/fabric.md explains the findings.
 
 Exit codes:
-  0  no errors (with --strict: no errors and no warnings)
+  0  all ports but the skipped ones were tested, and work (with --strict: without warnings)
   1  the command itself failed
   2  wrong arguments
   3  the name has no hosts, or the address cannot be listened on
   6  errors (with --strict: errors or warnings)";
-
-const LIST_HINT: &str = "write list://node1:7472,node2:7472, or file:///PATH with one HOST:PORT on each line";
 
 /// How many hosts a run without a cluster imitates.
 const LOCAL_HOSTS: usize = 4;
@@ -88,8 +92,8 @@ const JOIN_PAUSE: Duration = Duration::from_millis(200);
 /// Arguments of `ucrpc fabric`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The agents: list://, dns://, file://, etcd:// or any other name that a channel takes [default: the ranks of srun or
-    /// mpirun, or else processes on this host]
+    /// The agents: list:// or file://, in which the port may be left out, or any other name that a channel takes
+    /// [default: the ranks of srun, mpirun or torchrun, or else processes on this host]
     #[arg(value_name = "AGENTS")]
     agents: Option<String>,
     #[command(flatten)]
@@ -106,11 +110,14 @@ pub(crate) struct Args {
     /// The host of rank 0, for mpirun [default: the first node of Slurm's list]
     #[arg(long, value_name = "HOST", conflicts_with = "agents")]
     first: Option<String>,
+    /// The number of ranks, for a launcher that sets only PMIX_RANK
+    #[arg(long, value_name = "N", conflicts_with = "agents", value_parser = clap::value_parser!(u32).range(2..=100_000))]
+    ranks: Option<u32>,
     /// Seconds that rank 0 waits for the other ranks
     #[arg(long, value_name = "S", default_value = "30", value_parser = units::seconds)]
     wait: Duration,
     /// Runs an agent until it is stopped
-    #[arg(long, conflicts_with_all = ["agents", "first", "json", "html", "strict", "all_pairs", "incast", "allow_tcp", "slow_factor", "Settings"])]
+    #[arg(long, conflicts_with_all = ["agents", "first", "ranks", "ports", "json", "html", "strict", "all_pairs", "incast", "allow_tcp", "slow_factor", "Settings"])]
     agent: bool,
     /// Where an agent, or rank 0, listens
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7472", conflicts_with = "agents")]
@@ -157,17 +164,22 @@ async fn take_role(args: &Args) -> Done {
 
     let report = if let Some(name) = &args.agents {
         let key = key()?;
-        coordinator::run(resolve(name, args.options.settings.timeout).await?, Vec::new(), &key, &args.options).await?
+        let addresses = names::resolve(name, &key, args.options.settings.timeout).await?;
+        coordinator::run(addresses, Vec::new(), &key, &args.options).await?
     } else if let Some(job) = job {
+        let size = job.size.or(args.ranks.map(|ranks| ranks as usize));
+        let size = size.ok_or_else(|| {
+            Failure::usage("the launcher does not say how many ranks there are").hint("add --ranks N")
+        })?;
         let first = args.first.as_ref().or(job.first.as_ref());
         let first = first
             .ok_or_else(|| Failure::usage("the launcher does not say where rank 0 runs").hint("add --first HOST"))?;
         if job.rank > 0 {
             return follow(args, job.rank, first).await;
         }
-        lead(args, job.size).await?
-    } else if args.first.is_some() {
-        return Err(Failure::usage("--first needs at least two ranks of srun or mpirun"));
+        lead(args, size).await?
+    } else if args.first.is_some() || args.ranks.is_some() {
+        return Err(Failure::usage("--first and --ranks need at least two ranks of srun, mpirun or torchrun"));
     } else {
         try_locally(args).await?
     };
@@ -190,40 +202,9 @@ fn random_key() -> Result<ClusterKey, Failure> {
     Ok(ClusterKey::new(bytes))
 }
 
-/// The hosts and ports that a name stands for.
-async fn resolve(name: &str, timeout: Duration) -> Result<Vec<String>, Failure> {
-    let builder = ucrpc_names::cluster(name).map_err(|error| Failure::usage(error.to_string()).hint(LIST_HINT))?;
-    let channel =
-        builder.timeout(timeout).connect_lazy().map_err(|error| Failure::usage(error.to_string()).hint(LIST_HINT))?;
-    let parts = channel.all().parts().await;
-    let parts = parts
-        .map_err(|status| Failure::new(Exit::Unreachable, format!("cannot find the agents: {}", status.message())))?;
-
-    // A host that is skipped here would go untested without a finding.
-    if servers::typos() > 0 {
-        return Err(Failure::usage("the list of agents has a typo").hint(LIST_HINT));
-    }
-
-    let mut addresses = Vec::new();
-    let mut seen = BTreeSet::new();
-    for server in parts.iter().filter_map(|part| part.server()) {
-        let at = server
-            .address
-            .host_port()
-            .ok_or_else(|| Failure::usage(format!("{} has no host and port", server.address)))?;
-        if server.tag.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {
-            return Err(Failure::usage(format!("the entry for {at} has a second address")).hint(LIST_HINT));
-        }
-        if seen.insert(at.to_string()) {
-            addresses.push(at.to_string());
-        }
-    }
-    Ok(addresses)
-}
-
 async fn try_locally(args: &Args) -> Result<Report, Failure> {
     out::note(format!(
-        "note: without AGENTS, srun or mpirun, {LOCAL_HOSTS} processes on this host stand in for a cluster"
+        "note: without AGENTS or a launcher, {LOCAL_HOSTS} processes on this host stand in for a cluster"
     ));
     let key = random_key()?;
     let start = |host| Agent::start(&format!("local{host}"), (Ipv4Addr::LOCALHOST, 0).into(), &key, None);

@@ -105,3 +105,31 @@ fn a_comparison_measures_a_released_server_and_says_what_is_missing() {
         assert_eq!(is_missing, !releases::is_at_least(commit, "89063b0"), "{commit}: {all:?}");
     }
 }
+
+#[test]
+#[ignore = "needs the released tools: cargo xtask test released"]
+fn each_tool_checks_a_cluster_with_agents_of_both() {
+    let mut key = tempfile::NamedTempFile::new().expect("a file");
+    std::io::Write::write_all(&mut key, &[b'a'; 64]).expect("it can be written");
+    let fabric = |tool: &str, args: &[&str]| {
+        let mut command = ucrpc_at(tool, &["fabric"]);
+        command.args(args).env("UCRPC_KEY_FILE", key.path()).env("UCX_NET_DEVICES", "lo");
+        command
+    };
+
+    for released in releases::chosen().filter(|commit| releases::is_at_least(commit, "ca6cbf57")).map(released) {
+        let tools = [released.as_str(), TODAY];
+        let agents = tools.map(|tool| Server::start_command(fabric(tool, &["--agent", "--listen=127.0.0.1:0"])));
+        let list = format!("list://{},{}", agents[0].address, agents[1].address);
+
+        for tool in tools {
+            let mut run = fabric(tool, &[&list, "--json", "--allow-tcp", "--slow-factor=inf", "--timeout=60"]);
+            run.args(["--time=1ms", "--size=16k", "--threads=1"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+            let report = &json(&finish(run.spawn().expect("it starts")))[0];
+            assert!(
+                (0..2).all(|host| number(&report["rails"][0]["ports"][host]["figures"], "gbit_s") > 0.0),
+                "{report}"
+            );
+        }
+    }
+}

@@ -11,6 +11,6 @@ pub fn variables(bytes: &[u8]) {
         |name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
 
     let Some(job) = tool::Job::detect(variable) else { return };
-    assert!(job.size > 1);
+    assert!(job.size.is_none_or(|size| size > 1));
     assert!(job.first.is_none_or(|host| host.len() < text.len() && !host.contains([',', ']'])));
 }

@@ -6,6 +6,7 @@ mod lanes;
 mod limits;
 mod memory;
 mod rdma;
+mod scale;
 mod trust;
 mod ucx;
 
@@ -15,7 +16,15 @@ use super::finding::Finding;
 
 /// Runs all checks.
 pub(crate) fn all(evidence: &Evidence<'_>) -> Vec<Finding> {
-    let checks: [fn(&Evidence<'_>) -> Vec<Finding>; 7] =
-        [ucx::check, lanes::check, environment::check, rdma::check, limits::check, memory::check, trust::check];
+    let checks: [fn(&Evidence<'_>) -> Vec<Finding>; 8] = [
+        ucx::check,
+        lanes::check,
+        environment::check,
+        rdma::check,
+        scale::check,
+        limits::check,
+        memory::check,
+        trust::check,
+    ];
     checks.iter().flat_map(|check| check(evidence)).collect()
 }

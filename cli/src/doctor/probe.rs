@@ -1,11 +1,11 @@
 //! The child process that loads UCX. It connects to itself and to the peer, and prints the results as JSON.
 
-use std::{io::Write, time::Duration};
+use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use ucrpc::transport::{
-    Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Error, ErrorKind, FallbackReason,
-    ListenConfig, LocalDispatcher, Transport, UcxLibrary, ucx_report,
+    __private::queue_pair_limit, Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Error, ErrorKind,
+    FallbackReason, ListenConfig, LocalDispatcher, Transport, UcxLibrary, ucx_report,
 };
 
 use super::{tls::TlsFacts, traffic::Traffic};
@@ -25,6 +25,9 @@ pub(crate) struct Facts {
     pub(crate) unusable: Option<Reason>,
     /// Everything that UCX can use, as `transport/device`.
     pub(crate) resources: Vec<String>,
+    /// How many queue pairs each of those RDMA devices has.
+    #[serde(default)]
+    pub(crate) queue_pairs: BTreeMap<String, u32>,
     /// The settings that must be the same on both sides.
     pub(crate) must_agree: String,
     /// A connection between two workers of this process.
@@ -155,10 +158,15 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     let _ = rustix::process::setrlimit(rustix::process::Resource::Core, limit);
     let report = ucx_report();
     let unusable = report.resources.as_ref().err().map(Reason::from);
+    let resources = report.resources.unwrap_or_default();
+    let mut devices: Vec<_> = resources.iter().filter_map(|it| Some(it.device.split_once(':')?.0)).collect();
+    devices.sort_unstable();
+    devices.dedup();
     let facts = Facts {
         library: report.library.ok().map(library),
         unusable,
-        resources: report.resources.unwrap_or_default().iter().map(ToString::to_string).collect(),
+        resources: resources.iter().map(ToString::to_string).collect(),
+        queue_pairs: devices.into_iter().filter_map(|name| Some((name.to_owned(), queue_pair_limit(name)?))).collect(),
         must_agree: report.must_agree,
         loopback: loopback("ucx://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),
         auto: loopback("auto://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),

@@ -48,13 +48,15 @@ impl Agent {
         key: &ClusterKey,
         roster: Option<Arc<Roster>>,
     ) -> Result<Self, Failure> {
+        let id = random();
         let shared = Arc::new(Shared {
+            id,
             name: name.to_owned(),
             ip: listen.ip(),
             key: key.clone(),
             machine: Machine::new(None),
             started: Instant::now(),
-            guard: Mutex::new(Guard::new(random())),
+            guard: Mutex::new(Guard::new(id)),
             roster,
             run: watch::Sender::new(None),
         });
@@ -118,6 +120,8 @@ impl Control for Service {
 }
 
 struct Shared {
+    /// What its challenges call this agent.
+    id: u64,
     name: String,
     ip: IpAddr,
     key: ClusterKey,
@@ -177,9 +181,10 @@ impl Shared {
         match step {
             Step::Renew => json(&()),
             Step::Open(port) => json(&self.open(&run, port).await),
-            Step::Count => {
-                json(&run.probe()?.port.as_ref().map(|port| Counters::read(&self.machine, port)).unwrap_or_default())
-            }
+            Step::Count => json(&match &run.probe()?.port {
+                Some(port) => Counters::read(&self.machine, port),
+                None => Counters::of_tcp(&self.machine),
+            }),
             Step::Admit => json(&run.probe()?.access),
             Step::Check(peer, purpose) => json(&self.check(&run, &peer, purpose).await),
             Step::Measure => json(&run.ask_probe::<Figures>(Task::Measure).await),
@@ -221,11 +226,17 @@ impl Shared {
     }
 
     /// Traffic goes only to the host whose agent has just proved the key, and only to the port that it has named.
-    async fn check(&self, run: &Run, peer: &str, purpose: Purpose) -> Result<(), Fault> {
+    async fn check(&self, run: &Run, address: &str, purpose: Purpose) -> Result<(), Fault> {
         let timeout = run.settings.timeout;
         let unreachable =
             |status| Fault::new(Cause::Unreachable, format!("the agents cannot reach each other over TCP: {status}"));
-        let peer = Remote::connect(peer, &self.key, timeout).await.map_err(unreachable)?;
+        let peer = Remote::connect(address, &self.key, timeout).await.map_err(unreachable)?;
+        if peer.agent_id().await.map_err(unreachable)? == self.id {
+            let text =
+                format!("{address} leads other hosts to their own agent, so list the host under another address");
+            return Err(Fault::new(Cause::Unreachable, text));
+        }
+
         let Access { port, token } = peer.ask(&Order::Step(run.id, Step::Admit), timeout).await.map_err(unreachable)?;
 
         run.ask_probe(Task::Check { server: SocketAddr::new(peer.ip, port), token, purpose }).await

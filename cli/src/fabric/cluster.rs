@@ -7,15 +7,27 @@ use serde::de::DeserializeOwned;
 use ucrpc::{Code, Status, transport::ClusterKey};
 
 use super::{
+    counters::Counters,
     finding::{Cause, Finding},
     inventory::Inventory,
-    protocol::{Order, Settings, Step, random},
+    names,
+    protocol::{Order, Purpose, Settings, Step, Ucx, random},
     rails::Hosts,
     remote::Remote,
+    trial::{Fault, Figures},
 };
 
 /// How much longer than its probe an agent may take, besides the time to reach a peer. It notices a hung probe within this time.
 const AGENT_MARGIN: Duration = Duration::from_secs(20);
+
+/// The [steps](Step) that test ports. Tests put a simulation in place of the [`Cluster`]. Each result is `None` if the host is lost.
+pub(super) trait Agents {
+    fn is_present(&self, host: usize) -> bool;
+    async fn open(&self, host: usize, port: Option<&str>) -> Option<Result<Option<Ucx>, String>>;
+    async fn count(&self, host: usize) -> Option<Counters>;
+    async fn check(&self, client: usize, server: usize, purpose: Purpose) -> Option<Result<(), Fault>>;
+    async fn measure(&self, client: usize) -> Option<Result<Figures, Fault>>;
+}
 
 pub(super) struct Cluster {
     run: u64,
@@ -78,12 +90,17 @@ impl Cluster {
         &self.members[host].address
     }
 
-    pub(super) fn is_present(&self, host: usize) -> bool {
-        self.members[host].lost.get().is_none()
+    /// An address such as `127.0.0.1:7472`, at which another host of the run would find its own agent.
+    pub(super) fn misleading_address(&self) -> Option<&str> {
+        let host_name = |host| self.name(host).split(" (").next();
+        let local = self.hosts.keys().copied().find(|host| names::is_loopback(self.address(*host)))?;
+        let is_elsewhere =
+            |host: &usize| !self.members[*host].remote.ip.is_loopback() && host_name(*host) != host_name(local);
+        self.hosts.keys().any(is_elsewhere).then(|| self.address(local))
     }
 
     /// `None` if the host is lost.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, host: usize, step: Step) -> Option<T> {
+    async fn ask<T: DeserializeOwned>(&self, host: usize, step: Step) -> Option<T> {
         if !self.is_present(host) {
             return None;
         }
@@ -133,6 +150,28 @@ impl Cluster {
             let what = format!("the agent has stopped answering: {}", member.lost.get()?.message());
             Some(Finding::error(Cause::Missing, what).host(self.name(host)))
         })
+    }
+}
+
+impl Agents for Cluster {
+    fn is_present(&self, host: usize) -> bool {
+        self.members[host].lost.get().is_none()
+    }
+
+    async fn open(&self, host: usize, port: Option<&str>) -> Option<Result<Option<Ucx>, String>> {
+        self.ask(host, Step::Open(port.map(str::to_owned))).await
+    }
+
+    async fn count(&self, host: usize) -> Option<Counters> {
+        self.ask(host, Step::Count).await
+    }
+
+    async fn check(&self, client: usize, server: usize, purpose: Purpose) -> Option<Result<(), Fault>> {
+        self.ask(client, Step::Check(self.address(server).to_owned(), purpose)).await
+    }
+
+    async fn measure(&self, client: usize) -> Option<Result<Figures, Fault>> {
+        self.ask(client, Step::Measure).await
     }
 }
 

@@ -1,20 +1,25 @@
-//! Leads a run: reserves the agents, surveys each rail, and collects the report.
+//! Leads a run: reserves the agents, has their ports examined, and collects the report.
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
     io::IsTerminal,
     time::{Duration, Instant},
 };
 
-use ucrpc::transport::ClusterKey;
+use clap::builder::NonEmptyStringValueParser;
+use ucrpc::transport::{__private::is_port_listed, ClusterKey};
 
 use super::{
     cluster::Cluster,
+    examination::{self, Results},
     finding::{Cause, Finding, Severity},
-    protocol::{Settings, Step, Ucx},
+    inventory::Inventory,
+    protocol::{Settings, Step, Ucx, random},
     rails::{self, Rail},
     report::{HostReport, Report},
-    survey::{Scope, Survey},
+    selection,
+    survey::Scope,
 };
 use crate::{
     exit::{Exit, Failure},
@@ -28,6 +33,9 @@ const SLOW_FACTOR: f64 = 1.5;
 /// The options that say what is tested, and what counts as a fault.
 #[derive(Clone, clap::Args)]
 pub(super) struct Options {
+    /// Tests only these ports, or with ^ all others, as in mlx5_0,mlx5_[3-6]:1 or ^mlx5_2
+    #[arg(long, value_name = "LIST", value_parser = NonEmptyStringValueParser::new())]
+    ports: Option<String>,
     /// Tests every pair of hosts, which takes a round for each host
     #[arg(long)]
     all_pairs: bool,
@@ -101,51 +109,44 @@ async fn examine(
         }
         findings.push(Finding::error(Cause::Missing, "the server of the incast does not take part").host(name));
     }
-    let scope = Scope { all_pairs: options.all_pairs, slow_factor: options.slow_factor.unwrap_or(SLOW_FACTOR), incast };
-
-    let mut rails = rails::sort(&cluster.hosts);
-    findings.extend(rails::findings(&cluster.hosts, &rails, options.allow_tcp));
-    rails.retain(|rail| rail.usable().len() >= 2);
-    if (options.allow_tcp || rails.is_empty()) && !cluster.hosts.is_empty() {
-        rails.push(Rail::tcp(&cluster.hosts));
+    if let Some(address) = cluster.misleading_address() {
+        let text = format!("at {address}, the other hosts would test themselves");
+        return Err(Failure::usage(text).hint("list each host under an address at which the others reach it"));
+    }
+    if let Some(entry) =
+        options.ports.as_deref().filter(|_| absent_hosts == 0).and_then(|list| unknown_port(cluster, list))
+    {
+        return Err(Failure::usage(format!("--ports: no host has a port {entry}"))
+            .hint("ucrpc doctor --all lists a host's ports"));
     }
 
-    let progress = Progress::steps(rails.len() as u64, "");
-    let mut libraries = BTreeMap::new();
-    let mut reports = Vec::new();
-    for rail in &rails {
-        let title = format!(
-            "testing {} on {} of {} hosts",
-            out::visible(&rail.name),
-            rail.usable().len(),
-            cluster.hosts.len() + absent_hosts
-        );
-        progress.step(title.clone());
-        // A launcher gives its ranks no terminal.
-        let is_terminal = std::io::stderr().is_terminal();
-        let say = |stage| {
-            if is_terminal { progress.say(format!("{title}: {stage}")) } else { out::note(format!("{title}: {stage}")) }
-        };
+    let bar = Progress::forever("");
+    // A launcher gives its ranks no terminal.
+    let is_terminal = std::io::stderr().is_terminal();
+    let scope = Scope {
+        all_pairs: options.all_pairs,
+        allows_tcp: options.allow_tcp,
+        slow_factor: options.slow_factor.unwrap_or(SLOW_FACTOR),
+        incast,
+        random: RefCell::new(fastrand::Rng::with_seed(random())),
+        progress: &|text| if is_terminal { bar.say(text) } else { out::note(text) },
+    };
+    let selected = selection::select(&cluster.hosts, options.ports.as_deref());
+    let Results { findings: found, rails, mut libraries } = examination::examine(cluster, &selected, &scope).await;
 
-        let survey = Survey::start(cluster, rail).await;
-        libraries.extend(survey.libraries());
-        let (report, found) = survey.run(&scope, say).await;
-        reports.push(report);
-        findings.extend(found);
-    }
-
+    findings.extend(found);
     findings.extend(compare_ucx(&libraries).map(|(host, finding)| finding.host(cluster.name(host))));
     findings.extend(cluster.losses());
 
-    for finding in findings.iter_mut().filter(|finding| options.allow_tcp && finding.cause.only_prevents_rdma()) {
+    for finding in findings.iter_mut().filter(|finding| options.allow_tcp && only_concerns_rdma(finding)) {
         finding.severity = Severity::Warning;
     }
     add_addresses(cluster, &mut findings);
-    findings.sort_by_key(|finding| (finding.severity, finding.cause));
+    findings.sort_by_key(|finding| (finding.severity, finding.cause, finding.port.clone()));
 
     let hosts = cluster.hosts.iter().map(|(host, inventory)| HostReport {
         address: cluster.address(*host).to_owned(),
-        inventory: inventory.clone(),
+        inventory: Inventory { skipped: selected[host].skipped.clone(), ..inventory.clone() },
         ucx: libraries.remove(host),
     });
     Ok(Report {
@@ -154,8 +155,21 @@ async fn examine(
         absent_hosts,
         findings,
         hosts: hosts.collect(),
-        rails: reports,
+        rails,
     })
+}
+
+/// An entry of `--ports` that stands for no port of any host.
+fn unknown_port<'a>(cluster: &Cluster, list: &'a str) -> Option<&'a str> {
+    let has = |host: &Inventory, entry| {
+        let mut names = host.ports.iter().map(|port| &port.name).chain(host.skipped.iter().map(|it| &it.port));
+        names.any(|name| is_port_listed(entry, name))
+    };
+    list.trim_start_matches('^').split(',').find(|entry| !cluster.hosts.values().any(|host| has(host, entry)))
+}
+
+fn only_concerns_rdma(finding: &Finding) -> bool {
+    finding.cause.only_prevents_rdma() || finding.cause == Cause::Untested && finding.port.as_deref() != Some(Rail::TCP)
 }
 
 /// Finds a host by its name, or by its address with or without the port.

@@ -22,6 +22,8 @@ const LATENCY_SLACK_US: f64 = 20.0;
 const MIN_SEQUENCE_ERRORS: u64 = 3;
 /// About a thousand full packets.
 const BYTES_PER_ERROR: u64 = 4 << 20;
+/// TCP finds a link's rate by losing segments, but far fewer than this share of them.
+const MAX_TCP_LOSS: f64 = 0.01;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
@@ -248,8 +250,16 @@ fn judge(trial: &Trial, usual: Option<&Figures>, slow_factor: f64) -> Option<Fau
         }
     };
 
+    // TCP repairs its losses, so they are only a matter of speed.
+    if let Some(loss) = trial.tcp_loss.filter(|loss| *loss > MAX_TCP_LOSS && slow_factor.is_finite()) {
+        return Some(Fault::new(
+            Cause::Loss,
+            format!("packets are lost: TCP sent {:.1} % of them again", 100.0 * loss),
+        ));
+    }
+
     let usual = usual?;
-    if figures.gbit_s < usual.gbit_s / slow_factor {
+    if figures.gbit_s < trial.share_of_fastest * usual.gbit_s / slow_factor {
         let text =
             format!("the bandwidth is {} Gb/s, where others reach {}", number(figures.gbit_s), number(usual.gbit_s));
         return Some(Fault::new(Cause::Slow, text));

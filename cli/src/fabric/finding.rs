@@ -34,12 +34,17 @@ impl Cause {
             }
             Self::Key => "give all hosts the same ~/.config/ucrpc/key or UCRPC_KEY_FILE",
             Self::NoPort => "run ucrpc doctor there, or accept TCP with --allow-tcp",
-            Self::PortDown => "check the cable and the switch",
-            Self::DeviceFile => "give the process access to /dev/infiniband/uverbs*",
+            Self::PortDown => "check the cable and the switch, or leave the port out with --ports",
+            Self::DeviceFile => {
+                "give the process access to /dev/infiniband/uverbs*, or leave the port out with --ports"
+            }
             Self::WrongBytes => "take it out of service, and check its memory and its card",
             Self::Mtu => "check the MTU of the port and of its switch",
             Self::Loss => "check the cable, the transceivers and the switch's flow control",
-            Self::Dead => "check the port's address and routes, and the switch's VLAN and filters",
+            Self::Dead => {
+                "check the port's address and routes, and the switch's VLAN and filters, or leave the port out with --ports if it \
+                 is not meant for RDMA"
+            }
             Self::Fallback | Self::CallsFail => "run ucrpc doctor there",
             Self::Unreachable => "check the routes and the firewall, which must allow all TCP ports between the hosts",
             Self::Slow => "check the link's rate, the PCIe slot and other load",
@@ -103,6 +108,11 @@ impl Finding {
 
     pub(super) fn warning(cause: Cause, what: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, ..Self::error(cause, what) }
+    }
+
+    /// Replaces the usual advice for the cause.
+    pub(super) fn fix(self, fix: &'static str) -> Self {
+        Self { fix, ..self }
     }
 
     pub(super) fn host(self, name: &str) -> Self {

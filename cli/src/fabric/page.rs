@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     finding::{Finding, Severity},
-    report::{RailReport, Report},
+    report::{RailReport, Report, natural_key},
     summary::{self, COLUMNS},
     trial::{Outcome, Trial},
 };
@@ -47,7 +47,7 @@ impl Display for Page<'_> {
             ["rail", "hosts"],
             report.rails.iter().enumerate().map(|(index, rail)| (format!("r{index}"), summary::row(rail))),
         )?;
-        for note in summary::notes(report) {
+        for note in summary::notes(report).into_iter().chain(summary::skipped(report, usize::MAX)) {
             writeln!(f, r#"<p class="note">{}</p>"#, Text(&note))?;
         }
 
@@ -73,7 +73,9 @@ impl Page<'_> {
             self.pairs(f, rail, highest)?;
         }
 
-        let rows = rail.ports.iter().map(|port| {
+        let mut ports: Vec<_> = rail.ports.iter().collect();
+        ports.sort_by_cached_key(|port| natural_key(self.0.name(port.host)));
+        let rows = ports.into_iter().map(|port| {
             let names = [self.0.name(port.host).to_owned(), port.name.clone()];
             (
                 format!("r{index}h{}", port.host),
@@ -91,7 +93,7 @@ impl Page<'_> {
         let ports: BTreeMap<_, _> = rail.ports.iter().map(|port| (port.host, port)).collect();
 
         writeln!(f, r#"<div class="map{}">"#, if has_names { " named" } else { "" })?;
-        for host in 0..self.0.hosts.len() {
+        for host in self.0.hosts_in_order() {
             let name = self.0.name(host);
             let port = ports.get(&host);
             let gbit_s = port.and_then(|port| Some(port.figures?.gbit_s));
@@ -123,17 +125,17 @@ impl Page<'_> {
 
     /// A matrix with the last trial of each client and server.
     fn pairs(&self, f: &mut Formatter<'_>, rail: &RailReport, highest: f64) -> fmt::Result {
-        let hosts = 0..self.0.hosts.len();
+        let hosts = self.0.hosts_in_order();
         let last: BTreeMap<_, &Trial> = rail.trials.iter().map(|trial| ((trial.client, trial.server), trial)).collect();
 
         write!(
             f,
             r#"<details><summary>Gb/s of each pair</summary><div class="scroll"><table class="pairs"><tr><th>client \ server"#
         )?;
-        hosts.clone().try_for_each(|server| write!(f, "<th>{server}"))?;
-        for client in hosts.clone() {
-            write!(f, "\n<tr><th>{client}: {}", Text(self.0.name(client)))?;
-            for server in hosts.clone() {
+        (0..hosts.len()).try_for_each(|place| write!(f, "<th>{place}"))?;
+        for (place, &client) in hosts.iter().enumerate() {
+            write!(f, "\n<tr><th>{place}: {}", Text(self.0.name(client)))?;
+            for &server in &hosts {
                 match last.get(&(client, server)).map(|trial| &trial.outcome) {
                     Some(Outcome::Figures(it)) => {
                         write!(f, r#"<td class="{}">{}"#, shade(it.gbit_s, highest), number(it.gbit_s))?
@@ -183,7 +185,7 @@ mod tests {
     use crate::fabric::{
         counters::Counters,
         finding::Cause,
-        inventory::{Inventory, Port},
+        inventory::{Inventory, Port, Skipped},
         report::{HostReport, Incast, PortReport},
         trial::{Fault, Figures},
     };
@@ -193,7 +195,11 @@ mod tests {
         let name = |host| format!("node{host}{suffix}");
         let host = |host| HostReport {
             address: name(host),
-            inventory: Inventory { name: name(host), ..Inventory::default() },
+            inventory: Inventory {
+                name: name(host),
+                skipped: vec![Skipped::new(&format!("smi0:1{suffix}"), &format!("it has no verbs{suffix}"))],
+                ..Inventory::default()
+            },
             ucx: None,
         };
         let mut report = Report {
@@ -233,6 +239,8 @@ mod tests {
                     server: 1,
                     is_retry: false,
                     sequence_errors: 0,
+                    tcp_loss: None,
+                    share_of_fastest: 1.0,
                     outcome: Outcome::Fault(fault),
                 }],
             });
@@ -249,6 +257,19 @@ mod tests {
         let markup = ['<', '>', '"', '\n', '\u{1b}'];
         assert_eq!(syntax(Page(&hostile).to_string(), &markup), syntax(Page(&plain).to_string(), &markup));
         assert_eq!(syntax(summary::text(&hostile), &markup[3..]), syntax(summary::text(&plain), &markup[3..]));
+    }
+
+    #[test]
+    fn the_map_has_hosts_in_the_order_of_their_numbers() {
+        let mut report = report(12, "");
+        report.hosts.sort_by_key(|host| host.address.clone());
+        let page = Page(&report).to_string();
+
+        let cells = page.lines().filter(|line| line.starts_with("<a href")).take(12);
+        for (number, cell) in cells.enumerate() {
+            assert!(cell.contains(&format!(">node{number}<")), "{cell}");
+        }
+        assert!(page.contains("skipped: all hosts, smi0:1: it has no verbs"));
     }
 
     /// `UCRPC_TEST_PAGE` names a file for a look at this page.

@@ -20,7 +20,7 @@ pub(super) use self::generated::{
     control_server::{Control, ControlServer},
 };
 
-/// The largest order or reply, bytes. The longest is a host's list of ports, with about 200 bytes for each.
+/// The largest order or reply, bytes. The longest is a host's list of ports, with about 250 bytes for each.
 pub(super) const MAX_MESSAGE: usize = 128 << 10;
 
 /// The options that agents need to know.
@@ -95,7 +95,7 @@ pub(super) enum Step {
     Renew,
     /// Replaces the probe with one for this port, or for TCP. The reply is a `Result<Option<Ucx>, String>`.
     Open(Option<String>),
-    /// The reply has the `Counters` of the probe's port.
+    /// The reply has the `Counters` of the probe's port, or of TCP.
     Count,
     /// Comes from another agent. The reply is the probe's [`Access`].
     Admit,
@@ -109,7 +109,8 @@ pub(super) enum Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Purpose {
     Pair,
-    /// Many clients call one server, each with one thread.
+    /// Many clients call one server, each with one thread. It checks no payloads, so it also shows quickly whether two ports
+    /// reach each other.
     Incast,
     /// Finds out which sizes pass a path that `auto://` has refused.
     Explain,

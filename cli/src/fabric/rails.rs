@@ -1,6 +1,6 @@
-//! Sorts the ports of all hosts into rails, and compares each host with the majority. It does no I/O.
+//! Guesses which ports form a rail, and compares each host with the majority. It does no I/O.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::{
     finding::{Cause, Finding},
@@ -11,7 +11,7 @@ use super::{
 pub(super) type Hosts = BTreeMap<usize, Inventory>;
 
 /// Ports that are meant to reach each other, at most one of each host.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Rail {
     /// What most hosts call their port.
     pub(super) name: String,
@@ -19,7 +19,7 @@ pub(super) struct Rail {
 }
 
 impl Rail {
-    const TCP: &str = "tcp";
+    pub(super) const TCP: &str = "tcp";
 
     /// The network over which the agents reach each other.
     pub(super) fn tcp(hosts: &Hosts) -> Self {
@@ -27,7 +27,7 @@ impl Rail {
         Self::new(hosts.keys().map(|host| (*host, port.clone())).collect())
     }
 
-    fn new(ports: BTreeMap<usize, Port>) -> Self {
+    pub(super) fn new(ports: BTreeMap<usize, Port>) -> Self {
         let name = commonest(ports.values().map(|port| &port.name)).map(|(name, _)| name.clone());
         Self { name: name.unwrap_or_default(), ports }
     }
@@ -41,39 +41,46 @@ impl Rail {
         self.ports.iter().filter(|(_, port)| port.state == State::Usable).map(|(host, _)| *host).collect()
     }
 
-    /// What is wrong with the ports before any traffic. Unless `is_needed`, a rail that most hosts cannot use counts as spare.
-    fn findings(&self, hosts: &Hosts, is_needed: bool) -> Vec<Finding> {
+    /// For each host, the best rate of the hosts with as many ports, as a share of the rail's best. So a kind of host with slower
+    /// cards is not called slow, but a host whose link has come up at a lower rate is.
+    pub(super) fn shares_of_fastest(&self, hosts: &Hosts) -> BTreeMap<usize, f64> {
+        let mut best: BTreeMap<usize, f64> = BTreeMap::new();
+        for (host, port) in self.ports.iter().filter(|(_, port)| port.is_usable()) {
+            let rate = best.entry(hosts[host].ports.len()).or_default();
+            *rate = rate.max(port.rate_gbit_s.unwrap_or_default());
+        }
+
+        let fastest = best.values().copied().fold(0.0, f64::max);
+        let share =
+            |host| best.get(&hosts[host].ports.len()).filter(|rate| **rate > 0.0).map_or(1.0, |rate| rate / fastest);
+        self.ports.keys().map(|host| (*host, share(host))).collect()
+    }
+
+    /// A warning for each port that is set up unlike the others.
+    fn outliers(&self, hosts: &Hosts) -> Vec<Finding> {
         let usable = self.usable();
         let compare = |what, value: fn(&Port) -> Option<String>| {
             let values = usable.iter().filter_map(|host| Some((*host, value(&self.ports[host])?)));
             let odd = outliers(what, values.collect()).into_iter();
             odd.map(|(host, finding)| finding.host(&hosts[&host].name).port(&self.ports[&host].name))
         };
-        let mut found = Vec::new();
-        found.extend(compare("the MTU", |port| Some(port.mtu?.to_string())));
-        found.extend(compare("the rate", |port| Some(format!("{} Gb/s", port.rate_gbit_s?))));
+        let rates = compare("the rate", |port| Some(format!("{} Gb/s", port.rate_gbit_s?)));
+        compare("the MTU", |port| Some(port.mtu?.to_string())).chain(rates).collect()
+    }
+}
 
-        if !is_needed && usable.len() * 2 < hosts.len() {
-            if !usable.is_empty() {
-                let what = format!("only {} of {} hosts can use this rail", usable.len(), hosts.len());
-                found.push(Finding::warning(Cause::Differs, what).port(&self.name));
-            }
-            return found;
-        }
+/// The names of a host's ports. Hosts are of one kind if these are equal.
+pub(super) fn kind(host: &Inventory) -> Vec<&str> {
+    host.ports.iter().map(|port| port.name.as_str()).collect()
+}
 
-        for (host, inventory) in hosts.iter().filter(|(_, inventory)| !inventory.ports.is_empty()) {
-            let port = self.ports.get(host);
-            let finding = match port.map(|port| port.state) {
-                Some(State::Usable) => continue,
-                Some(State::Down) => Finding::error(Cause::PortDown, "the port is not active"),
-                Some(State::NoDeviceFile) => {
-                    Finding::error(Cause::DeviceFile, "the device file is missing or cannot be opened")
-                }
-                None => Finding::error(Cause::NoPort, "there is no port for this rail"),
-            };
-            found.push(finding.host(&inventory.name).port(port.map_or(&self.name, |port| &port.name)));
+/// Sorts rails by name, and numbers those that have the same.
+pub(super) fn put_in_order(rails: &mut [Rail]) {
+    rails.sort_by_key(|rail| (rail.name.clone(), Reverse(rail.ports.len())));
+    for namesakes in rails.chunk_by_mut(|one, other| one.name == other.name) {
+        for (number, rail) in (1..).zip(namesakes).skip(1) {
+            rail.name = format!("{} ({number})", rail.name);
         }
-        found
     }
 }
 
@@ -124,8 +131,8 @@ fn fill_gap(rails: &mut [Rail], host: usize, port: &Port, fits: impl Fn(&Rail) -
     true
 }
 
-/// What the inventories alone reveal.
-pub(super) fn findings(hosts: &Hosts, rails: &[Rail], allows_tcp: bool) -> Vec<Finding> {
+/// How hosts and their ports differ from the others.
+pub(super) fn findings(hosts: &Hosts, rails: &[Rail]) -> Vec<Finding> {
     let compare = |what, value: fn(&Inventory) -> String| {
         let values = hosts.iter().map(|(host, inventory)| (*host, value(inventory)));
         outliers(what, values.collect()).into_iter().map(|(host, finding)| finding.host(&hosts[&host].name))
@@ -134,16 +141,47 @@ pub(super) fn findings(hosts: &Hosts, rails: &[Rail], allows_tcp: bool) -> Vec<F
     found.extend(compare("ucrpc's version", |host| host.version.clone()));
     found.extend(compare("the limit on locked memory", |host| host.locked_memory.clone()));
     found.extend(compare("the number of threads", |host| host.threads.to_string()));
-    if rails.is_empty() && allows_tcp {
-        return found;
-    }
+    found.extend(rails.iter().flat_map(|rail| rail.outliers(hosts)));
+    found.extend(missing_ports(hosts, rails));
+    found
+}
 
-    let has_main_rail = rails.iter().any(|rail| rail.usable().len() * 2 >= hosts.len());
-    found.extend(rails.iter().flat_map(|rail| rail.findings(hosts, !has_main_rail)));
-    for host in hosts.values().filter(|host| host.ports.is_empty()) {
-        found.push(
-            Finding::error(Cause::NoPort, "there is no RDMA port, or UCX_NET_DEVICES allows none").host(&host.name),
-        );
+/// A host with fewer ports than others has lost a card, or is of another kind. It has lost one if few hosts are like it, and it has
+/// more than half of those ports, or half of them under their usual names.
+fn missing_ports(hosts: &Hosts, rails: &[Rail]) -> Vec<Finding> {
+    let mut by_count: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    for (index, host) in hosts.iter().filter(|(_, host)| !host.ports.is_empty()) {
+        by_count.entry(host.ports.len()).or_default().push(*index);
+    }
+    let Some((&usual, majority)) = by_count.iter().max_by_key(|(_, all)| all.len()) else { return Vec::new() };
+
+    let mut found = Vec::new();
+    for (index, host) in hosts.iter().filter(|(_, host)| !host.ports.is_empty()) {
+        let count = host.ports.len();
+        let equals = by_count[&count].len();
+        let has_usual_names =
+            || rails.iter().all(|rail| rail.ports.get(index).is_none_or(|port| port.name == rail.name));
+        let complete = by_count.range(count + 1..).find(|(more, others)| {
+            (equals == 1 || 3 * equals <= others.len())
+                && (2 * count > **more || 2 * count == **more && has_usual_names())
+        });
+        let fewer = |than, others: &[usize]| {
+            format!("the number of RDMA ports is {count}, but {than} on {} of {} hosts", others.len(), hosts.len())
+        };
+
+        let Some((&more, others)) = complete else {
+            found.extend(
+                (count < usual).then(|| Finding::warning(Cause::Differs, fewer(usual, majority)).host(&host.name)),
+            );
+            continue;
+        };
+        let finding = Finding::error(Cause::NoPort, fewer(more, others))
+            .fix("run ucrpc doctor there; if the host is meant to differ, name the common ports with --ports")
+            .host(&host.name);
+        let own = kind(host);
+        let lacking = kind(&hosts[&others[0]]).into_iter().filter(|name| !own.contains(name));
+        let lacking: Vec<_> = lacking.map(|name| finding.clone().port(name)).collect();
+        found.extend(if lacking.len() == more - count { lacking } else { vec![finding] });
     }
     found
 }
@@ -169,15 +207,17 @@ pub(super) fn commonest<T: Ord>(values: impl Iterator<Item = T>) -> Option<(T, u
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fabric::{inventory::Lack, selection};
 
     /// Each word is a port: `a@1` has the name `a` and the subnet 1, and `-a` is down.
     fn hosts(lines: &[&str]) -> Hosts {
         let port = |word: &str| Port {
             name: word.trim_start_matches('-')[..1].to_owned(),
             state: if word.starts_with('-') { State::Down } else { State::Usable },
+            lacks: word.starts_with('-').then_some(Lack::Link),
             subnet: word.split_once('@').map(|(_, subnet)| subnet.to_owned()),
             mtu: Some(9000),
-            rate_gbit_s: None,
+            ..Port::default()
         };
         let host = |(index, line): (usize, &&str)| {
             let ports = line.split_whitespace().map(port).collect();
@@ -189,7 +229,9 @@ mod tests {
     fn found(hosts: &Hosts) -> String {
         let short =
             |it: Finding| format!("{}{}:{:?}", it.host.unwrap_or_default(), it.port.unwrap_or_default(), it.cause);
-        findings(hosts, &sort(hosts), false).into_iter().map(short).collect::<Vec<_>>().join(" ")
+        let hosts = selection::select(hosts, None);
+        let all = selection::findings(&hosts).into_iter().chain(findings(&hosts, &sort(&hosts)));
+        all.map(short).collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -203,7 +245,10 @@ mod tests {
             (["a@1 b@2", "a@1 b@2", "-a b@2"], "aaa bbb", "2a:PortDown"),
             (["a b", "b", "a b"], "aa bbb", "1a:NoPort"),
             (["a b", "", "a b"], "aa bb", "1:NoPort"),
-            (["a b", "a -b", "a -b"], "aaa bbb", "b:Differs"),
+            (["a b", "a -b", "a -b"], "aaa bbb", "1b:PortDown 2b:PortDown"),
+            (["a -b", "a -b", "a -b"], "aaa bbb", ""),
+            (["a b c", "a b c", "a"], "aaa bb cc", "2:Differs"),
+            (["-a", "-a", "-a"], "aaa", "0a:PortDown 1a:PortDown 2a:PortDown"),
             (["a", "-a", "-a"], "aaa", "1a:PortDown 2a:PortDown"),
         ] {
             let hosts = hosts(&lines);

@@ -31,6 +31,11 @@ impl Remote {
         Ok(Self { channel, key: key.clone(), timeout, ip: peer.ip().to_canonical() })
     }
 
+    /// The random number that tells this agent from all others. Nothing proves it.
+    pub(super) async fn agent_id(&self) -> Result<u64, Status> {
+        Ok(ControlClient::new(self.channel.clone()).greet(Greeting {}).timeout(self.timeout).await?.agent)
+    }
+
     /// Gives an order that may take as long as `limit`. The code is `ERPCAUTH` if either side does not prove the other's key.
     pub(super) async fn ask<T: DeserializeOwned>(&self, order: &Order, limit: Duration) -> Result<T, Status> {
         let client = ControlClient::new(self.channel.clone());

@@ -27,6 +27,19 @@ impl Report {
     pub(super) fn name(&self, host: usize) -> &str {
         &self.hosts[host].inventory.name
     }
+
+    /// The indices of the hosts, in the order of their names.
+    pub(super) fn hosts_in_order(&self) -> Vec<usize> {
+        let mut hosts: Vec<_> = (0..self.hosts.len()).collect();
+        hosts.sort_by_cached_key(|host| natural_key(self.name(*host)));
+        hosts
+    }
+}
+
+/// Sorts `node2` before `node10`.
+pub(super) fn natural_key(name: &str) -> Vec<(Option<u64>, &[u8])> {
+    let pieces = name.as_bytes().chunk_by(|one, next| one.is_ascii_digit() == next.is_ascii_digit());
+    pieces.map(|piece| (String::from_utf8_lossy(piece).parse().ok(), piece)).collect()
 }
 
 #[derive(Serialize)]
@@ -72,4 +85,17 @@ pub(super) struct Incast {
     pub(super) gbit_s: f64,
     pub(super) slowest_gbit_s: f64,
     pub(super) fastest_gbit_s: f64,
+}
+
+impl Incast {
+    /// `None` unless a client has a rate.
+    pub(super) fn new(server: usize, gbit_s: &[f64]) -> Option<Self> {
+        Some(Self {
+            server,
+            clients: gbit_s.len(),
+            gbit_s: gbit_s.iter().sum(),
+            slowest_gbit_s: gbit_s.iter().copied().reduce(f64::min)?,
+            fastest_gbit_s: gbit_s.iter().copied().reduce(f64::max)?,
+        })
+    }
 }

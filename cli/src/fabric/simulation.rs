@@ -1,5 +1,7 @@
 //! Tests the plan and the diagnosis together, against simulated fabrics.
 
+mod clusters;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
@@ -40,7 +42,7 @@ impl Rail {
             Some(cause) => Outcome::Fault(Fault::new(cause, "")),
         };
         let sequence_errors = if cause == Some(Cause::Loss) { 100_000 } else { random.u64(..3) };
-        Trial { client, server, is_retry, sequence_errors, outcome }
+        Trial { client, server, is_retry, sequence_errors, tcp_loss: None, share_of_fastest: 1.0, outcome }
     }
 
     /// Returns the trials and the number of rounds.

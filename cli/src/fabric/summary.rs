@@ -1,9 +1,11 @@
 //! The report as text for the terminal. The web page uses the same sentences and columns.
 
+use std::collections::BTreeMap;
+
 use super::{
     counters::{CONGESTION, LINK_ERRORS, RETRIES, SEQUENCE_ERRORS},
     finding::{Finding, Severity},
-    report::{PortReport, RailReport, Report},
+    report::{PortReport, RailReport, Report, natural_key},
     trial::Figures,
 };
 use crate::{
@@ -11,7 +13,7 @@ use crate::{
     units::{number, rate_name, size_name},
 };
 
-/// How many lines of findings the terminal gets.
+/// How many lines of findings the terminal gets, and how many of skipped ports.
 const MAX_LINES: usize = 20;
 /// How many hosts such a line names.
 const MAX_NAMES: usize = 5;
@@ -30,6 +32,12 @@ pub(super) fn text(report: &Report) -> String {
         lines.push(String::new());
         lines.extend(notes(report));
         lines.push(String::new());
+    }
+
+    let skipped = skipped(report, MAX_NAMES);
+    lines.extend(skipped.iter().take(MAX_LINES).cloned());
+    if skipped.len() > MAX_LINES {
+        lines.push("and more skipped ports, which --json and --html show".to_owned());
     }
 
     let findings = findings(report, MAX_NAMES);
@@ -58,7 +66,11 @@ pub(super) fn verdict(report: &Report) -> String {
     if report.absent_hosts > 0 {
         hosts = format!("{} of {hosts}", report.hosts.len());
     }
-    format!("Checked {hosts} and {} in {:.0} s: {result}.", count(report.rails.len(), "rail"), report.seconds)
+    let skipped = match report.hosts.iter().map(|host| host.inventory.skipped.len()).sum() {
+        0 => String::new(),
+        ports => format!(" Skipped {}.", count(ports, "port")),
+    };
+    format!("Checked {hosts} and {} in {:.0} s: {result}.{skipped}", count(report.rails.len(), "rail"), report.seconds)
 }
 
 fn count(number: usize, noun: &str) -> String {
@@ -88,18 +100,44 @@ pub(super) fn notes(report: &Report) -> Vec<String> {
     notes
 }
 
+/// A line for the ports that the same hosts have skipped for the same reason.
+pub(super) fn skipped(report: &Report, max_names: usize) -> Vec<String> {
+    let mut hosts_of: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for host in report.hosts_in_order() {
+        for skipped in &report.hosts[host].inventory.skipped {
+            let key = (&skipped.reason, natural_key(&skipped.port), &skipped.port);
+            hosts_of.entry(key).or_default().push(report.name(host));
+        }
+    }
+
+    let mut ports_of: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+    for ((reason, _, port), hosts) in hosts_of {
+        ports_of.entry((reason, hosts)).or_default().push(port);
+    }
+    let line = |((reason, hosts), ports): ((_, Vec<&str>), Vec<&str>)| {
+        let hosts = if hosts.len() == report.hosts.len() { "all hosts".to_owned() } else { some_of(&hosts, max_names) };
+        format!("skipped: {hosts}, {}: {reason}", ports.join(" "))
+    };
+    ports_of.into_iter().map(line).collect()
+}
+
+fn some_of(names: &[&str], max: usize) -> String {
+    match names.split_at_checked(max) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
 /// The severity, the subject and the text of each finding. Hosts with the same finding share an entry.
 pub(super) fn findings(report: &Report, max_names: usize) -> Vec<(Severity, String, String)> {
     let is_same =
         |a: &Finding, b: &Finding| a.peer.is_none() && b.peer.is_none() && a.port == b.port && a.what == b.what;
     let describe = |group: &[Finding]| {
         let first = &group[0];
-        let names: Vec<_> = group.iter().take(max_names).map(|it| it.host.as_deref().unwrap_or("all hosts")).collect();
+        let mut names: Vec<_> = group.iter().map(|it| it.host.as_deref().unwrap_or("all hosts")).collect();
+        names.sort_by_cached_key(|name| natural_key(name));
 
-        let mut subject = names.join(", ");
-        if group.len() > max_names {
-            subject += &format!(" and {} more", group.len() - max_names);
-        }
+        let mut subject = some_of(&names, max_names);
         if let Some(peer) = &first.peer {
             subject = format!("between {subject} and {peer}");
         }

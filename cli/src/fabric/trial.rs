@@ -14,6 +14,11 @@ pub(super) struct Trial {
     pub(super) is_retry: bool,
     /// How often the two cards have noticed a missing packet.
     pub(super) sequence_errors: u64,
+    /// On the rail `tcp`, the share of its segments that one of the hosts had to send again.
+    pub(super) tcp_loss: Option<f64>,
+    /// The share of the rail's usual bandwidth that the cards of these two kinds of hosts can reach.
+    #[serde(skip)]
+    pub(super) share_of_fastest: f64,
     #[serde(flatten)]
     pub(super) outcome: Outcome,
 }
@@ -21,6 +26,13 @@ pub(super) struct Trial {
 impl Trial {
     pub(super) fn peer_of(&self, host: usize) -> usize {
         if host == self.client { self.server } else { self.client }
+    }
+
+    pub(super) fn fault(&self) -> Option<&Fault> {
+        match &self.outcome {
+            Outcome::Figures(_) => None,
+            Outcome::Fault(fault) => Some(fault),
+        }
     }
 
     pub(super) fn figures(&self) -> Option<&Figures> {

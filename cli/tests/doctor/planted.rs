@@ -100,6 +100,57 @@ fn a_port_without_a_cable_is_a_note_unless_the_user_names_it() {
 }
 
 #[test]
+fn a_port_without_a_subnet_manager_is_an_error_although_another_works() {
+    let said =
+        plant("rdma-port", "error", |machine| machine.add_device("mlx5_1", "mlx5_core", "InfiniBand", "2: INIT"));
+    assert!(said.contains("mlx5_1:1 is INIT") && said.contains("opensm"), "{said}");
+}
+
+#[test]
+fn a_port_without_any_gid_is_a_note_unless_it_is_the_fastest() {
+    let machine = Machine::new();
+    machine.add_device("mlx5_an0", "mlx5_core", "Ethernet", "4: ACTIVE");
+    machine.write("sys/class/infiniband/mlx5_an0/device/numa_node", "0\n");
+    machine.write("sys/class/infiniband/mlx5_an0/ports/1/rate", "40 Gb/sec (4X QDR)\n");
+    let said = machine.run();
+    assert_passes(&said);
+    said.expect("rdma-gid", "info");
+
+    machine.write("sys/class/infiniband/mlx5_an0/ports/1/rate", "400 Gb/sec (4X NDR)\n");
+    machine.run().expect("rdma-gid", "error");
+}
+
+#[test]
+fn devices_for_management_are_not_judged() {
+    let machine = Machine::new();
+    machine.write("sys/class/infiniband_verbs/uverbs0/ibdev", "mlx5_0\n");
+    machine.write("sys/class/infiniband_verbs/uverbs1/ibdev", "mlx5_1\n");
+    machine.write("dev/infiniband/uverbs1", "");
+    machine.add_device("mlx5_1", "mlx5_core", "InfiniBand", "2: INIT");
+    machine.add_device("smi0", "mlx5_core", "InfiniBand", "2: INIT");
+    assert_eq!(machine.run().count("error"), 1);
+
+    machine.write("sys/class/infiniband/mlx5_1/device/vpd", "VA MLX:SMDL=SW_MNG");
+    assert_passes(&machine.run());
+}
+
+#[test]
+fn the_limits_of_a_large_job_are_reported() {
+    let said =
+        plant("queue-pairs", "info", |machine| machine.ucx()["facts"]["queue_pairs"] = json!({"mlx5_0": 131_072}));
+    assert!(said.contains("131072 queue pairs") && said.contains("32768 connections"), "{said}");
+
+    let machine = Machine::new();
+    machine.write("proc/sys/net/ipv4/neigh/default/gc_thresh3", "1024\n");
+    for (prefix, overflows, severity) in [(24, 0, "ok"), (16, 0, "info"), (24, 10, "warning")] {
+        let [network, mask] = [10 << 24, u32::MAX << (32 - prefix)].map(u32::to_be);
+        machine.write("proc/net/route", &format!("eth5 {network:08X} 00000000 0001 0 0 0 {mask:08X}\n"));
+        machine.write("proc/net/stat/arp_cache", &format!("entries table_fulls\n00000400 {overflows:08x}\n"));
+        assert!(machine.run().find("neighbours", severity).is_some(), "/{prefix}");
+    }
+}
+
+#[test]
 fn efa_is_not_called_usable_although_ucx_has_transports_for_it() {
     let mut machine = Machine::new();
     machine.remove_all(DEVICE);

@@ -122,7 +122,13 @@ async fn traffic_goes_only_to_an_agent_that_proves_the_key() {
     assert!(reply.contains("has not proved the cluster key"), "{reply}");
     assert!(target.accept().is_err());
 
-    assert_eq!(holder.step(json!({"Check": [agent.address, "Pair"]})).await, Ok(json!({"Ok": null})));
+    let peer = Key::of("a").agent("peer");
+    Coordinator::new(&peer, "a").begin(1, 60).await.expect("a run");
+    Coordinator::new(&peer, "a").step(json!({"Open": null})).await.expect("a probe");
+    assert_eq!(holder.step(json!({"Check": [peer.address, "Pair"]})).await, Ok(json!({"Ok": null})));
+
+    let reply = holder.step(json!({"Check": [agent.address, "Pair"]})).await.expect("a reply").to_string();
+    assert!(reply.contains("to their own agent"), "{reply}");
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! `ucrpc fabric` with real processes over loopback. `xtask/scripts/fabric*.sh` add launchers, namespaces and RDMA.
 
+mod card;
 mod guards;
 #[path = "../util/mod.rs"]
 mod util;
@@ -131,6 +132,38 @@ fn ranks_find_each_other_and_rank_0_names_the_absent_ones() {
 }
 
 #[test]
+fn ranks_of_torchrun_and_pmix_form_a_cluster_and_never_run_alone() {
+    let key = Key::of("a");
+    let torchrun = [("WORLD_SIZE", "2"), ("MASTER_ADDR", "127.0.0.1")];
+    for (variable, more, options) in
+        [("RANK", &torchrun[..], &[][..]), ("PMIX_RANK", &[], &["--ranks=2", "--first=127.0.0.1"])]
+    {
+        let listen = format!("--listen=127.0.0.1:{}", ports::free_port());
+        let [first, second] = ["0", "1"].map(|rank| {
+            let mut command = key.fabric(&[&listen, "--name", rank, "--wait=100", "--json", "--allow-tcp", PATIENT]);
+            start(command.args(BRIEF).args(options).env(variable, rank).envs(more.iter().copied()))
+        });
+        assert_eq!(measured_hosts(&expect(&finish(first), &[])), 2);
+        assert!(util::lines(&finish(second)).is_empty());
+    }
+
+    let output = finish(start(key.fabric(&[]).env("PMIX_RANK", "0")));
+    assert!(output.status.code() == Some(2) && stderr(&output).contains("--ranks"), "{}", stderr(&output));
+}
+
+#[test]
+fn a_host_file_may_repeat_hosts_and_have_slots() {
+    let key = Key::of("a");
+    let agents = [key.agent("a"), key.agent("b")];
+    let [a, b] = [0, 1].map(|host| &agents[host].address);
+    let file = NamedTempFile::new().expect("a file");
+    std::fs::write(&file, format!("# hosts\n{a} slots=4\n{b} slots=4 max_slots=8\r\n\n{a}*2,{b}\n")).expect("a file");
+
+    let report = expect(&key.run(&[&format!("file://{}", file.path().display()), "--json", "--allow-tcp"]), &[]);
+    assert_eq!(measured_hosts(&report), 2);
+}
+
+#[test]
 fn a_single_host_does_not_pass() {
     let key = Key::of("a");
     let agent = key.agent("alone");
@@ -139,9 +172,14 @@ fn a_single_host_does_not_pass() {
 
 #[test]
 fn wrong_arguments_fail_before_any_traffic() {
-    for (argument, code) in
-        [("--html=/dev/null/page.html", 1), ("--incast=local9", 2), ("--first=127.0.0.1", 2), ("--agent", 2)]
-    {
+    for (argument, code) in [
+        ("--html=/dev/null/page.html", 1),
+        ("--incast=local9", 2),
+        ("--first=127.0.0.1", 2),
+        ("--agent", 2),
+        ("--ranks=2", 2),
+        ("--ports=mlx5_99", 2),
+    ] {
         let output = Key::of("a").run(&[argument]);
         assert_eq!(output.status.code(), Some(code), "{argument}");
         assert!(!stderr(&output).contains("testing"), "{argument}");

@@ -17,12 +17,22 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     found.extend(cm(evidence));
     found.extend(soft_roce(evidence));
     found.extend(efa(evidence));
-    let devices = || evidence.devices.iter().filter(|device| !device.is_efa);
+    for device in evidence.devices {
+        found.extend(
+            device.other_purpose.map(|why| Finding::ok("rdma-used", format!("{} is skipped: {why}", device.name))),
+        );
+    }
+    let devices = || evidence.devices.iter().filter(|device| !device.is_efa && device.other_purpose.is_none());
+    if devices().next().is_none() && evidence.devices.iter().all(|device| !device.is_efa) {
+        found.push(
+            Finding::info("rdma", "no RDMA device is meant for traffic between hosts").effect("that traffic uses TCP"),
+        );
+    }
     let works = |device: &Device| !transports(evidence, device).is_empty() && device.ports.iter().any(Port::is_up);
     // While one device works, the others are spare or meant for something else.
     let has_rdma = devices().any(works);
     for device in devices() {
-        let ports = || device.ports.iter().filter(|port| !has_rdma || is_chosen(evidence, device, port) != Some(false));
+        let ports = || device.ports.iter().filter(|port| !has_rdma || is_chosen(evidence, port) != Some(false));
         if has_rdma && ports().next().is_none() {
             found.push(Finding::ok("rdma-used", format!("UCX_NET_DEVICES leaves {} out", device.name)));
         }
@@ -43,12 +53,15 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 }
 
 /// Returns true if `UCX_NET_DEVICES` allows this port, and `None` if the variable is unset or `all`.
-fn is_chosen(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<bool> {
+fn is_chosen(evidence: &Evidence<'_>, port: &Port) -> Option<bool> {
     evidence.machine.env("UCX_NET_DEVICES").filter(|value| *value != "all")?;
-    let name = format!("{}:{}", device.name, port.number);
-    // Newer versions of UCX take patterns, too.
-    let is_used = transports(evidence, device).iter().any(|resource| resource.ends_with(&format!("/{name}")));
-    Some(is_used || port.status != PortStatus::Excluded)
+    Some(port.status != PortStatus::Excluded)
+}
+
+/// Returns true if the user has asked for this port, and not only left others out.
+fn is_named(evidence: &Evidence<'_>, port: &Port) -> bool {
+    is_chosen(evidence, port) == Some(true)
+        && evidence.machine.env("UCX_NET_DEVICES").is_some_and(|it| !it.starts_with('^'))
 }
 
 fn efa(evidence: &Evidence<'_>) -> Option<Finding> {
@@ -118,7 +131,7 @@ fn state(evidence: &Evidence<'_>, device: &Device, port: &Port, has_rdma: bool) 
     let fix = match (&port.interface, port.is_ethernet) {
         (Some(interface), true) => format!("ip link set {interface} up; then check the cable and the switch"),
         (None, true) => "bring the port's network interface up; then check the cable and the switch".to_owned(),
-        _ if port.state == "INIT" => "start a subnet manager: systemctl start opensm".to_owned(),
+        _ if port.lacks_subnet_manager() => "start a subnet manager: systemctl start opensm".to_owned(),
         _ => "check the cable and the switch".to_owned(),
     };
     let state = if port.state.is_empty() { "in an unknown state" } else { &port.state };
@@ -128,8 +141,13 @@ fn state(evidence: &Evidence<'_>, device: &Device, port: &Port, has_rdma: bool) 
             .effect("no RDMA over this port: traffic between hosts uses TCP")
             .fix(fix);
     }
-    let is_named = is_chosen(evidence, device, port).is_some();
-    let finding = if is_named { Finding::warning("rdma-port", what) } else { Finding::info("rdma-port", what) };
+    if port.has_link && port.status != PortStatus::NoDeviceFile {
+        return Finding::error("rdma-port", format!("{what}, although it has a link"))
+            .effect("connections use the other ports, which may be much slower")
+            .fix(format!("{fix}; or leave it out of UCX_NET_DEVICES"));
+    }
+    let finding =
+        if is_named(evidence, port) { Finding::warning("rdma-port", what) } else { Finding::info("rdma-port", what) };
     finding.effect("connections use the other ports until it comes up").fix(format!("if it is meant to be used: {fix}"))
 }
 
@@ -138,6 +156,16 @@ fn gids(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<Finding
         return None;
     }
     let name = format!("{}:{}", device.name, port.number);
+    if port.lacks_gid() && !is_named(evidence, port) && has_port_as_fast(evidence, port) {
+        return Some(
+            Finding::info(
+                "rdma-gid",
+                format!("{name} has no GID, so RoCE is off or its interface belongs to another container"),
+            )
+            .effect("connections use the other ports")
+            .fix("if it is meant to be used, enable RoCE and give its interface an address"),
+        );
+    }
     if let Some(index) = evidence.machine.env("UCX_IB_GID_INDEX").and_then(|value| value.parse::<u32>().ok()) {
         let Some(gid) = port.gids.iter().find(|gid| gid.index == index) else {
             return Some(
@@ -174,6 +202,12 @@ fn gids(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<Finding
         );
     }
     Some(Finding::ok("rdma-gid", format!("{name} has a RoCE v2 GID with a global address")))
+}
+
+fn has_port_as_fast(evidence: &Evidence<'_>, port: &Port) -> bool {
+    let mut all =
+        evidence.devices.iter().filter(|device| device.other_purpose.is_none()).flat_map(|device| &device.ports);
+    all.any(|other| other.status == PortStatus::Usable && !other.lacks_gid() && other.gbit_s() >= port.gbit_s())
 }
 
 fn unset_gid(port: &Port) -> String {

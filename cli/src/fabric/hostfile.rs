@@ -1,0 +1,135 @@
+//! Reads lists of hosts as Slurm and MPI write them, besides the entries that a channel takes.
+
+/// The most entries that a list may stand for. A channel takes no more.
+const MAX_ENTRIES: usize = 10_000;
+/// The longest line, bytes. It bounds what ranges can make of it.
+const MAX_LINE: usize = 4 << 10;
+
+/// The entries of a line such as `node[01-04],login slots=8`, each as `HOST:PORT` and its tag. `port` is for hosts that have none.
+pub(super) fn entries(line: &str, port: u16) -> Result<Vec<String>, String> {
+    let mut entries = Vec::new();
+    for item in split(line).map(str::trim).filter(|item| !item.is_empty()) {
+        if item.len() > MAX_LINE {
+            return Err(format!("an entry has more than {MAX_LINE} bytes"));
+        }
+        let (hosts, tag) = item.split_at(item.find(char::is_whitespace).unwrap_or(item.len()));
+        // Slurm's host file repeats a host with `*COUNT`.
+        let hosts = hosts.split_once('*').filter(|(_, count)| is_number(count)).map_or(hosts, |(hosts, _)| hosts);
+
+        for host in expand(hosts, MAX_ENTRIES - entries.len())? {
+            entries.push(with_port(&host, tag, port)?);
+        }
+    }
+    Ok(entries)
+}
+
+/// Splits at the commas that are neither in brackets nor in a tag.
+fn split(line: &str) -> impl Iterator<Item = &str> {
+    let (mut is_in_brackets, mut is_in_tag) = (false, false);
+    line.trim().split(move |letter: char| {
+        is_in_brackets = (is_in_brackets || letter == '[') && letter != ']';
+        is_in_tag |= letter.is_whitespace();
+        letter == ',' && !is_in_brackets && !is_in_tag
+    })
+}
+
+/// The items of `list://`, in which a comma also ends a tag.
+pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_brackets = false;
+    list.split(move |letter| {
+        is_in_brackets = (is_in_brackets || letter == '[') && letter != ']';
+        letter == ',' && !is_in_brackets
+    })
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The names that `rack[1-2]-n[07,09]` stands for. Brackets with a colon hold an IPv6 address.
+fn expand(pattern: &str, limit: usize) -> Result<Vec<String>, String> {
+    let too_many = || format!("there are more than {MAX_ENTRIES} hosts");
+    let mut names = vec![String::new()];
+    let mut rest = pattern;
+
+    while let Some((text, (ranges, tail))) =
+        rest.split_once('[').and_then(|(text, it)| Some((text, it.split_once(']')?)))
+    {
+        if ranges.contains(':') {
+            break;
+        }
+
+        let mut numbers = Vec::new();
+        for range in ranges.split(',') {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            let parse = |text: &str| text.parse::<usize>().ok().filter(|_| is_number(text));
+            let bounds = parse(first).zip(parse(last)).filter(|(first, last)| first <= last);
+            let (from, to) = bounds.ok_or_else(|| format!("[{ranges}] is not a list of ranges"))?;
+            if (to - from).saturating_add(numbers.len()) >= limit / names.len() {
+                return Err(too_many());
+            }
+            numbers.extend((from..=to).map(|number| format!("{number:0width$}", width = first.len())));
+        }
+
+        names =
+            names.iter().flat_map(|name| numbers.iter().map(move |number| format!("{name}{text}{number}"))).collect();
+        rest = tail;
+    }
+
+    if names.len() > limit {
+        return Err(too_many());
+    }
+    Ok(names.into_iter().map(|name| name + rest).collect())
+}
+
+fn with_port(host: &str, tag: &str, port: u16) -> Result<String, String> {
+    let is_ipv6 = host.parse::<std::net::Ipv6Addr>().is_ok();
+    if !is_ipv6 && host.contains(':') && !host.ends_with(']') {
+        return Ok(format!("{host}{tag}"));
+    }
+
+    // A host that was taken for a tag would go untested.
+    if let Some(word) = tag.split_whitespace().find(|word| !word.contains('=') && !is_number(word)) {
+        return Err(format!("{word} follows {host}: give each host an entry of its own"));
+    }
+    Ok(if is_ipv6 { format!("[{host}]:{port}{tag}") } else { format!("{host}:{port}{tag}") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_slurm_and_mpi_are_read() {
+        for (line, expected) in [
+            ("node1", "node1:7"),
+            (" node1 slots=8 max_slots=8", "node1:7 slots=8 max_slots=8"),
+            ("node1:8000 zones=a,b", "node1:8000 zones=a,b"),
+            ("node1*4,node2", "node1:7|node2:7"),
+            ("r[1-2]n[09-10],login", "r1n09:7|r1n10:7|r2n09:7|r2n10:7|login:7"),
+            ("n[1,3]:8000", "n1:8000|n3:8000"),
+            ("fd00::1,[fd00::2],tcp://[fd00::3]:8000", "[fd00::1]:7|[fd00::2]:7|tcp://[fd00::3]:8000"),
+            ("", ""),
+        ] {
+            assert_eq!(entries(line, 7).map(|all| all.join("|")).as_deref(), Ok(expected));
+        }
+
+        for line in
+            ["node1 node2", "n[2-1]", "n[a]", "n[]", "n[0-10000]", "n[0-99][0-100]", "n[0-18446744073709551615]"]
+        {
+            assert!(entries(line, 7).is_err(), "{line}");
+        }
+        assert_eq!(entries("n[0-99][0-99]", 7).map(|all| all.len()), Ok(MAX_ENTRIES));
+    }
+
+    #[test]
+    fn any_line_gives_an_error_or_a_bounded_list() {
+        let pieces = ["n", "é", "[", "]", ",", "-", ":", "*", " ", "=", "0", "7", "99", "[1-9]", "[0-20]"];
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..2000 {
+            let line: String = (0..random.usize(..10)).filter_map(|_| random.choice(pieces)).collect();
+            let all = entries(&line, 7).unwrap_or_default();
+            assert!(all.len() <= MAX_ENTRIES && all.iter().all(|entry| entry.contains(':')), "{line}");
+        }
+    }
+}
