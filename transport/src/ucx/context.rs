@@ -89,10 +89,17 @@ impl Scope {
     }
 
     /// The index of the GID, if UCX would pass over one of the scope's ports without it.
-    fn gid_index(&self, root: &Path, usable: &[&str], written: &conf::Written) -> Option<(&'static str, String)> {
+    fn gid_index(
+        &self,
+        ucx: &Ucx,
+        root: &Path,
+        usable: &[&str],
+        written: &conf::Written,
+    ) -> Option<(&'static str, String)> {
         let chosen: Vec<_> = self.ports().iter().map(|port| port.name.as_str()).collect();
         let index = gids::needed_index(root, if chosen.is_empty() { usable } else { &chosen }, written)?;
-        Some(("IB_GID_INDEX", index.to_string()))
+        // Older versions know the settings of a device only without their prefix.
+        Some((if ucx.at_least(1, 17) { "IB_GID_INDEX" } else { "GID_INDEX" }, index.to_string()))
     }
 
     /// Fails if one of the chosen ports is not among those that UCX has `found`.
@@ -242,7 +249,7 @@ impl Context {
         }
         scope.check(|port| usable.as_ref().is_ok_and(|usable| usable.contains(&port)))?;
         let mut of_scope = scope.settings(ucx);
-        of_scope.extend(scope.gid_index(root, usable.as_deref().unwrap_or_default(), &chosen));
+        of_scope.extend(scope.gid_index(ucx, root, usable.as_deref().unwrap_or_default(), &chosen));
         let usable = lanes::allows_rdma(allowed).then_some(usable);
         let port_count = usable.as_ref().and_then(|ports| ports.as_ref().ok()).map(|ports| ports.len() as u64);
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
