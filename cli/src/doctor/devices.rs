@@ -174,7 +174,8 @@ fn port(machine: &Machine, base: &str, number: String, status: PortStatus, max_g
     // `4: ACTIVE`.
     let word = |name: &str| read(name).rsplit(": ").next().unwrap_or_default().to_owned();
     let state = word("state");
-    let has_link = state != "DOWN" || !["", "Sleep", "Polling", "Disabled"].contains(&word("phys_state").as_str());
+    let has_link = state != "DOWN"
+        || ["PortConfigurationTraining", "LinkUp", "LinkErrorRecovery"].contains(&word("phys_state").as_str());
 
     let gid = |index: String| {
         let gid = machine.text(&format!("{base}/gids/{index}"))?;

@@ -141,7 +141,7 @@ fn state(evidence: &Evidence<'_>, device: &Device, port: &Port, has_rdma: bool) 
             .effect("no RDMA over this port: traffic between hosts uses TCP")
             .fix(fix);
     }
-    if port.has_link && port.status != PortStatus::NoDeviceFile {
+    if port.has_link && !port.state.is_empty() && port.status != PortStatus::NoDeviceFile {
         return Finding::error("rdma-port", format!("{what}, although it has a link"))
             .effect("connections use the other ports, which may be much slower")
             .fix(format!("{fix}; or leave it out of UCX_NET_DEVICES"));
