@@ -1,5 +1,6 @@
 //! What the fuzz targets check.
 
+pub mod hostfile;
 pub mod json;
 pub mod launcher;
 pub mod names;

@@ -1,18 +1,19 @@
 //! Reads lists of hosts as Slurm and MPI write them, besides the entries that a channel takes.
 
 /// The most entries that a list may stand for. A channel takes no more.
-const MAX_ENTRIES: usize = 10_000;
-/// The longest line, bytes. It bounds what ranges can make of it.
-const MAX_LINE: usize = 4 << 10;
+pub(super) const MAX_ENTRIES: usize = 10_000;
+/// The longest address and the longest tag, bytes. With [`MAX_ENTRIES`], they bound what ranges can make of a line.
+const MAX_ADDRESS: usize = 512;
+const MAX_TAG: usize = 4 << 10;
 
 /// The entries of a line such as `node[01-04],login slots=8`, each as `HOST:PORT` and its tag. `port` is for hosts that have none.
 pub(super) fn entries(line: &str, port: u16) -> Result<Vec<String>, String> {
     let mut entries = Vec::new();
     for item in split(line).map(str::trim).filter(|item| !item.is_empty()) {
-        if item.len() > MAX_LINE {
-            return Err(format!("an entry has more than {MAX_LINE} bytes"));
-        }
         let (hosts, tag) = item.split_at(item.find(char::is_whitespace).unwrap_or(item.len()));
+        if tag.len() > MAX_TAG {
+            return Err(format!("a tag has more than {MAX_TAG} bytes"));
+        }
         // Slurm's host file repeats a host with `*COUNT`.
         let hosts = hosts.split_once('*').filter(|(_, count)| is_number(count)).map_or(hosts, |(hosts, _)| hosts);
 
@@ -49,6 +50,7 @@ fn is_number(text: &str) -> bool {
 /// The names that `rack[1-2]-n[07,09]` stands for. Brackets with a colon hold an IPv6 address.
 fn expand(pattern: &str, limit: usize) -> Result<Vec<String>, String> {
     let too_many = || format!("there are more than {MAX_ENTRIES} hosts");
+    let too_long = || format!("an address has more than {MAX_ADDRESS} bytes");
     let mut names = vec![String::new()];
     let mut rest = pattern;
 
@@ -65,6 +67,9 @@ fn expand(pattern: &str, limit: usize) -> Result<Vec<String>, String> {
             let parse = |text: &str| text.parse::<usize>().ok().filter(|_| is_number(text));
             let bounds = parse(first).zip(parse(last)).filter(|(first, last)| first <= last);
             let (from, to) = bounds.ok_or_else(|| format!("[{ranges}] is not a list of ranges"))?;
+            if names[0].len() + text.len() + first.len() > MAX_ADDRESS {
+                return Err(too_long());
+            }
             if (to - from).saturating_add(numbers.len()) >= limit / names.len() {
                 return Err(too_many());
             }
@@ -78,6 +83,9 @@ fn expand(pattern: &str, limit: usize) -> Result<Vec<String>, String> {
 
     if names.len() > limit {
         return Err(too_many());
+    }
+    if names[0].len() + rest.len() > MAX_ADDRESS {
+        return Err(too_long());
     }
     Ok(names.into_iter().map(|name| name + rest).collect())
 }
@@ -119,6 +127,11 @@ mod tests {
         {
             assert!(entries(line, 7).is_err(), "{line}");
         }
+        for line in ["n".repeat(600), "[1]".repeat(600), format!("n {}", "a=b ".repeat(2000))] {
+            assert!(entries(&line, 7).is_err_and(|error| error.contains("bytes")));
+        }
+        let scattered: Vec<_> = (0..4000).map(|number| (2 * number).to_string()).collect();
+        assert_eq!(entries(&format!("n[{}]", scattered.join(",")), 7).map(|all| all.len()), Ok(4000));
         assert_eq!(entries("n[0-99][0-99]", 7).map(|all| all.len()), Ok(MAX_ENTRIES));
     }
 

@@ -131,9 +131,9 @@ mod slow {
 
     #[test]
     #[ignore = "needs the simulated card: cargo xtask test verbs"]
-    fn a_ring_without_a_switch_passes() {
-        let all = [1, 2, 3].map(|number| hosts::infiniband_ring(Place { number, of: 3 }));
-        let report = Cluster::of(&all).pass(&["--timeout=10"]);
-        assert_eq!(measured(&report).len(), 6);
+    fn a_storage_host_finds_the_storage_fabric() {
+        let gpu = |number| some(hosts::dgx_h100, number, &["mlx5_0", "mlx5_1:"]);
+        let report = Cluster::of(&[gpu(1), gpu(2), some(hosts::storage, 3, &[""])]).pass(&["--timeout=10"]);
+        assert_eq!(measured(&report).len(), 5);
     }
 }
