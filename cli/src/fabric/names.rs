@@ -112,3 +112,14 @@ pub(super) fn is_loopback(address: &str) -> bool {
     let Some(at) = address.parse::<Address>().ok().and_then(|it| it.host_port().cloned()) else { return false };
     at.host == "localhost" || at.literal().is_some_and(|at| at.ip().is_loopback() || at.ip().is_unspecified())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_name_is_not_taken_for_loopback_because_other_hosts_resolve_it_themselves() {
+        assert!(["127.0.1.1:7472", "localhost:7472", "[::1]:7472", "0.0.0.0:7472"].into_iter().all(is_loopback));
+        assert!(!["node1:7472", "10.0.0.1:7472"].into_iter().any(is_loopback));
+    }
+}

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    finding::{Finding, Severity},
+    finding::{Cause, Finding, Severity},
     report::{RailReport, Report, natural_key},
     summary::{self, COLUMNS},
     trial::{Outcome, Trial},
@@ -99,7 +99,7 @@ impl Page<'_> {
             let gbit_s = port.and_then(|port| Some(port.figures?.gbit_s));
             let bandwidth = gbit_s.map_or("not measured".to_owned(), |gbit_s| format!("{} Gb/s", number(gbit_s)));
 
-            let finding = self.worst_finding(name, port.map_or(&rail.name, |port| &port.name), &rail.name);
+            let finding = self.worst_finding(name, port.map(|port| port.name.as_str()), &rail.name);
             let (class, mark) = match finding.map(|finding| finding.severity) {
                 Some(Severity::Error) => ("failed", "× "),
                 Some(Severity::Warning) => ("warned", "! "),
@@ -116,10 +116,14 @@ impl Page<'_> {
         writeln!(f, "</div>")
     }
 
-    fn worst_finding(&self, host: &str, port: &str, rail: &str) -> Option<&Finding> {
-        self.0.findings.iter().filter(|it| it.peer.is_none()).find(|it| match &it.host {
-            Some(name) => name == host && it.port.as_ref().is_none_or(|name| name == port),
-            None => it.severity == Severity::Error && it.port.as_deref() == Some(rail),
+    /// `port` is the host's port on this rail. One with the rail's name may be on another.
+    fn worst_finding(&self, host: &str, port: Option<&str>, rail: &str) -> Option<&Finding> {
+        self.0.findings.iter().filter(|it| it.peer.is_none()).find(|it| match (&it.host, it.port.as_deref()) {
+            (Some(name), None) => name == host,
+            (Some(name), Some(named)) => {
+                name == host && port.map_or(it.cause == Cause::NoPort && named == rail, |own| own == named)
+            }
+            (None, named) => it.severity == Severity::Error && named == Some(rail),
         })
     }
 
@@ -184,7 +188,6 @@ mod tests {
     use super::*;
     use crate::fabric::{
         counters::Counters,
-        finding::Cause,
         inventory::{Inventory, Port, Skipped},
         report::{HostReport, Incast, PortReport},
         trial::{Fault, Figures},

@@ -170,9 +170,10 @@ fn missing_ports(hosts: &Hosts, rails: &[Rail]) -> Vec<Finding> {
         };
 
         let Some((&more, others)) = complete else {
-            found.extend(
-                (count < usual).then(|| Finding::warning(Cause::Differs, fewer(usual, majority)).host(&host.name)),
-            );
+            if count < usual {
+                let finding = Finding::warning(Cause::Differs, fewer(usual, majority)).host(&host.name);
+                found.push(finding.fix("unless it is another kind of host, run ucrpc doctor there"));
+            }
             continue;
         };
         let finding = Finding::error(Cause::NoPort, fewer(more, others))

@@ -382,8 +382,20 @@ fn a_cable_in_the_wrong_switch_and_a_lost_card_are_named() {
 }
 
 #[test]
+fn a_link_at_a_lower_rate_is_slow_but_a_kind_with_slower_cards_is_not() {
+    for seed in super::seeds(10) {
+        let mut cluster = Cluster::of(&[(hosts::dgx_slower_storage, 4), (hosts::storage, 8)]);
+        cluster.hosts[1][4].gbit_s = 200;
+
+        let found: Vec<_> = cluster.errors(seed).into_iter().map(|it| (it.cause, it.host, it.port)).collect();
+        assert_eq!(found, [(Cause::Slow, Some("1".to_owned()), Some("mlx5_4:1".to_owned()))], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_working_management_port_does_not_excuse_the_fast_one() {
-    let spoil: [(fn(&mut hosts::Port), Cause); 3] = [
+    type Spoil = fn(&mut hosts::Port);
+    let spoil: [(Spoil, Cause); 3] = [
         (|port| port.state = hosts::State::NoSubnetManager, Cause::PortDown),
         (|port| port.role = Role::Withheld, Cause::DeviceFile),
         (|port| port.link = Link::Plain, Cause::PortDown),
