@@ -31,7 +31,7 @@ pub(super) struct End {
     pub(super) port: Port,
     /// The index of its guessed rail.
     pub(super) guess: usize,
-    /// False if its rail has been tested without any silence, so that its faults have another cause.
+    /// False if its rail has been tested without any silence, so that its faults have another cause. Others may still try it.
     is_open: bool,
     /// The port's subnet, if another host has it too.
     pub(super) shared_subnet: Option<String>,
@@ -201,8 +201,7 @@ impl Wiring {
             return Vec::new();
         }
 
-        let has_peer = |end| self.ends[self.root(end)].size > 1;
-        let groups = self.groups(|end| is_present(self.ends[end].host) && (self.ends[end].is_open || has_peer(end)));
+        let groups = self.groups(|end| is_present(self.ends[end].host));
         let mut wishes = self.wishes(&groups);
         // Which of a host's ports are in the wrong rail is known only when the others have been tried in theirs.
         if wishes.iter().any(|(_, distance, _)| distance.is_expected()) {
@@ -255,7 +254,8 @@ impl Wiring {
             let (least, _) = *rated.iter().min()?;
             Some((index, least, rated.iter().filter(|it| it.0 == least).map(|it| it.1).collect()))
         };
-        groups.iter().enumerate().filter_map(wish).collect()
+        let may_seek = |(_, group): &(usize, &Group<'_>)| !group.is_lone() || self.ends[group.ends[0]].is_open;
+        groups.iter().enumerate().filter(may_seek).filter_map(wish).collect()
     }
 
     /// `None` if an attempt is of no use.

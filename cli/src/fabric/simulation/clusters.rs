@@ -299,8 +299,18 @@ fn no_sound_port_is_accused_and_each_broken_one_is_named() {
         let ports: Vec<_> = cluster.hosts.iter().map(Vec::len).collect();
         Some(format!("seed {seed}, {name} with {ports:?} ports and {:?}: {mistake}", cluster.defects))
     };
-    let mistakes: Vec<_> = super::seeds(1000).filter_map(mistake).collect();
+    let mistakes: Vec<_> = (0..1000).filter_map(mistake).collect();
     assert!(mistakes.is_empty(), "{}", mistakes.join("\n"));
+}
+
+#[test]
+fn a_port_finds_a_peer_that_has_so_far_met_only_a_broken_one() {
+    let mut cluster = Cluster::of(&[(hosts::renamed, 3)]);
+    cluster.defects = [((1, 3), Defect::SmallMtu), ((0, 2), Defect::NoLink)].into();
+    for seed in super::seeds(10) {
+        let (selected, results) = cluster.run(seed);
+        assert_eq!(cluster.mistake(&selected, &results), None, "seed {seed}");
+    }
 }
 
 #[test]
