@@ -8,5 +8,6 @@ mod deadlines;
 mod fork;
 mod panics;
 mod sides;
+mod stopping;
 mod unfinished;
 mod unread;

@@ -342,7 +342,8 @@ impl Session {
         self.report_idleness(is_idle, phase, replies, cx);
         // A client that understands signals closes the connection itself after its last response, unless it is stopped. This
         // way it loses no calls.
-        if phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && is_idle) {
+        let is_done = phase == ServerPhase::Draining && !is_ucrpc && is_idle && replies.streams.is_flushed();
+        if phase == ServerPhase::Stopped || is_done {
             // A client that has stopped reading its responses must not keep the server from stopping.
             let until = (!replies.is_flushed()).then(|| replies.unread().patient_until());
             let is_over = until.is_none() || self.alarm.poll(&replies.streams.dispatcher, until, cx).is_ready();
