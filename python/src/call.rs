@@ -16,6 +16,7 @@ use crate::{
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
+    own_calls,
     request::Request,
     stream::Message,
 };
@@ -31,6 +32,8 @@ pub(crate) struct Options<'py> {
     /// The caller may change what it sends as soon as the call has ended.
     is_lent: bool,
     targets: Vec<Bound<'py, PyAny>>,
+    /// The id of the claim on the memory of `into`.
+    pub(crate) claim: Option<u64>,
 }
 
 /// The caller's memory, which must be the caller's again when the call has ended.
@@ -117,6 +120,13 @@ impl<Req, Resp> Prepared<Req, Resp> {
             };
         }
         Ok(self)
+    }
+
+    pub(crate) fn sharing(mut self, claim: Option<String>) -> Self {
+        if let Some(claim) = claim {
+            self.call = self.call.metadata(own_calls::KEY, claim);
+        }
+        self
     }
 }
 

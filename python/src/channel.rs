@@ -14,6 +14,7 @@ use crate::{
     layout::Packed,
     limits,
     op::Op,
+    own_calls::Places,
     request::Request,
     spin::wait_policy,
     stream::Receiver,
@@ -87,24 +88,42 @@ fn split_stream(messages: Streaming<Item>) -> (RawResponse, Receiver) {
 }
 
 #[pyclass(frozen, module = "ucrpc._native")]
-pub(crate) struct Channel(ucrpc::Channel);
+pub(crate) struct Channel {
+    inner: ucrpc::Channel,
+    places: Places,
+}
+
+impl Channel {
+    fn prepare<Req, Resp>(
+        &self,
+        name: &str,
+        request: Req,
+        options: Option<Options<'_>>,
+        parent: Option<&Request>,
+    ) -> PyResult<Prepared<Req, Resp>> {
+        let claim = options.as_ref().and_then(|options| options.claim).or_else(|| parent?.claim());
+        let call = Prepared::new(self.inner.clone(), name, request, parent)?.with(options)?;
+        Ok(call.sharing(claim.and_then(|claim| self.places.name_claim(claim))))
+    }
+}
 
 #[pymethods]
 impl Channel {
     #[new]
     fn new(py: Python<'_>, settings: Settings) -> PyResult<Self> {
         let builder = configure(&settings)?;
-        py.detach(|| builder.connect_lazy()).map(Self).map_err(setup_failed)
+        let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
+        Ok(Self { inner, places: Places::of(&settings.addresses) })
     }
 
     fn connected(&self) -> Op {
-        let channel = self.0.clone();
+        let channel = self.inner.clone();
         Op::new(async move { channel.connected().await.map(|()| None::<bool>) })
     }
 
     /// Named as the schemes of addresses.
     fn transports(&self) -> Vec<&'static str> {
-        self.0.transports().into_iter().map(|name| if name == "shared memory" { "shm" } else { name }).collect()
+        self.inner.transports().into_iter().map(|name| if name == "shared memory" { "shm" } else { name }).collect()
     }
 
     /// A call that gets one message. The request is `bytes` or a `Receiver`.
@@ -117,16 +136,15 @@ impl Channel {
         parent: Option<&Request>,
         packed: Option<&Packed>,
     ) -> PyResult<Op> {
-        let channel = self.0.clone();
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
-                let call = Prepared::new(channel, name, message, parent)?.with(options)?;
+                let call = self.prepare(name, message, options, parent)?;
                 call.with_packed(packed).receive_directly().into_op(split_message)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
-                Prepared::<_, RawMessage>::new(channel, name, messages, parent)?.with(options)?.into_op(split_message)
+                self.prepare::<_, RawMessage>(name, messages, options, parent)?.into_op(split_message)
             }
         })
     }
@@ -140,15 +158,14 @@ impl Channel {
         parent: Option<&Request>,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
-        let channel = self.0.clone();
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
-                Prepared::<_, Many>::new(channel, name, message, parent)?.with(options)?.into_op(split_stream)
+                self.prepare::<_, Many>(name, message, options, parent)?.into_op(split_stream)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
-                Prepared::<_, Many>::new(channel, name, messages, parent)?.with(options)?.into_op(split_stream)
+                self.prepare::<_, Many>(name, messages, options, parent)?.into_op(split_stream)
             }
         })
     }

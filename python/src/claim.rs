@@ -1,8 +1,8 @@
 //! Gives the memory that calls receive into one owner at a time, among all servers and channels of the process.
 //!
 //! A claim covers all targets of a call, so no call holds some while it waits for others. Claims that overlap are granted in the
-//! order in which they were made. The exception is a claim of a handler's own call: it shares the handler's memory, and passes the
-//! claims that wait, because those may be waiting for that handler.
+//! order in which they were made. The exception is the claim of a call that an owner has caused: it shares that owner's memory, and
+//! passes the claims that wait, because those may be waiting for that owner.
 
 use std::{
     collections::BTreeMap,
@@ -35,10 +35,10 @@ enum State {
 
 struct Entry {
     footprint: Footprint,
-    /// The claim of the handler that makes this call.
-    parent: Option<u64>,
+    /// The claims of the calls that wait for this one, directly or through each other.
+    ancestors: Vec<u64>,
     state: State,
-    /// The claims to look at again when this one ends. Each that waits is in one such list.
+    /// The claims to look at again when this one ends. Each that waits is in such a list.
     followers: Vec<u64>,
 }
 
@@ -50,11 +50,12 @@ impl Claims {
     fn obstacle(&self, id: u64) -> Option<u64> {
         let entry = self.0.get(&id)?;
         let is_held = |other: &Entry| matches!(other.state, State::Held);
-        let goes_first = |other: &Entry| is_held(other) || entry.parent.is_none() || entry.parent == other.parent;
+        let goes_first =
+            |other: &Entry| is_held(other) || entry.ancestors.is_empty() || entry.ancestors == other.ancestors;
 
         let earlier = self.0.range(..id).rev().filter(|(_, other)| goes_first(other));
         let later = self.0.range(id + 1..).filter(|(_, other)| is_held(other));
-        let mut rivals = earlier.chain(later).filter(|(other, _)| Some(**other) != entry.parent);
+        let mut rivals = earlier.chain(later).filter(|(other, _)| !entry.ancestors.contains(other));
         rivals.find(|(_, other)| other.footprint.overlaps(&entry.footprint)).map(|(other, _)| *other)
     }
 
@@ -68,6 +69,19 @@ impl Claims {
             State::Waiting(waker) => waker,
             State::Held => None,
         }
+    }
+
+    /// A claim and its ancestors, unless it has ended.
+    fn lineage(&self, id: u64) -> Vec<u64> {
+        self.0.get(&id).map_or(Vec::new(), |entry| [&entry.ancestors[..], &[id]].concat())
+    }
+
+    /// Adds ancestors to a claim that waits. Returns whom to wake.
+    fn share(&mut self, id: u64, parent: u64) -> Option<Waker> {
+        self.waker_of(id)?;
+        let lineage = self.lineage(parent);
+        self.0.get_mut(&id)?.ancestors.extend(lineage);
+        self.consider(id)
     }
 
     fn remove(&mut self, id: u64) -> Vec<Waker> {
@@ -86,20 +100,21 @@ impl Claims {
 /// A place in the queue for the memory of some arrays, and then its ownership. It does not keep the arrays alive.
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Claim {
+    #[pyo3(get)]
     id: u64,
 }
 
 #[pymethods]
 impl Claim {
     #[new]
-    fn new(arrays: Vec<Bound<'_, PyAny>>, parent: Option<&Self>) -> PyResult<Self> {
+    fn new(arrays: Vec<Bound<'_, PyAny>>, parent: Option<u64>) -> PyResult<Self> {
         let blocks = arrays.iter().filter_map(|array| block_of(array).transpose());
         let footprint = Footprint::new(blocks.collect::<PyResult<_>>()?);
 
         let mut claims = lock(CLAIMS.get());
         let id = NEXT_ID.fetch_add(1, Relaxed);
-        let parent = parent.map(|parent| parent.id).filter(|parent| claims.0.contains_key(parent));
-        claims.0.insert(id, Entry { footprint, parent, state: State::Waiting(None), followers: Vec::new() });
+        let ancestors = parent.map_or(Vec::new(), |parent| claims.lineage(parent));
+        claims.0.insert(id, Entry { footprint, ancestors, state: State::Waiting(None), followers: Vec::new() });
         claims.consider(id);
         Ok(Self { id })
     }
@@ -107,6 +122,19 @@ impl Claim {
     #[getter]
     fn is_waiting(&self) -> bool {
         lock(CLAIMS.get()).waker_of(self.id).is_some()
+    }
+
+    /// Returns false if either has ended.
+    fn overlaps(&self, other: &Self) -> bool {
+        let claims = lock(CLAIMS.get());
+        let both = claims.0.get(&self.id).zip(claims.0.get(&other.id));
+        both.is_some_and(|(ours, theirs)| ours.footprint.overlaps(&theirs.footprint))
+    }
+
+    /// Stops waiting for `parent`, as if the claim had been made with it.
+    fn share(&self, parent: &Self) {
+        let granted = lock(CLAIMS.get()).share(self.id, parent.id);
+        granted.into_iter().for_each(Waker::wake);
     }
 
     /// Ends when the claim no longer waits. Cancelling the operation keeps the place in the queue.

@@ -22,6 +22,7 @@ mod lock;
 mod logging;
 mod memory;
 mod op;
+mod own_calls;
 mod reactor;
 mod request;
 mod schema;

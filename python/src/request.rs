@@ -4,7 +4,7 @@ use std::{
     pin::pin,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Waker},
     time::Instant,
@@ -24,11 +24,15 @@ use crate::{
     layout::{self, Packed},
     lock::lock,
     memory::{buffer::Buffer, export::pieces},
+    own_calls,
     stream::Receiver,
 };
 
 /// The most that Linux buffers for a TCP socket by default.
 const SOCKET_BUFFER: usize = 4 << 20;
+
+/// No claim has this id.
+const NO_CLAIM: u64 = u64::MAX;
 
 /// The metadata of a response, and its arrays, which must never change again.
 type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
@@ -49,6 +53,7 @@ pub(crate) struct Request {
     inherited: Inherited,
     /// The handler has ended. Tasks that it has started may still have the request in their context variable.
     is_done: AtomicBool,
+    claim: AtomicU64,
     messages: Mutex<Option<Streaming<Item>>>,
     exchange: Arc<Exchange>,
 }
@@ -73,6 +78,7 @@ impl Request {
             stopping: None,
             inherited: Inherited::NONE,
             is_done: AtomicBool::new(false),
+            claim: AtomicU64::new(NO_CLAIM),
             messages: Mutex::new(arrival.messages),
             exchange,
         }
@@ -82,6 +88,7 @@ impl Request {
         let mut request = Self::new(id, arrival, context.peer().clone(), exchange);
         request.attachment = context.take_attachment();
         request.metadata = context.metadata().clone();
+        request.claim = own_calls::claim_in(&request.metadata).unwrap_or(NO_CLAIM).into();
         request.stopping = Some(Mutex::new(context.stopping()));
         request.inherited = context.inherited();
         request
@@ -147,6 +154,21 @@ impl Request {
     #[getter]
     fn is_answered(&self) -> bool {
         self.exchange.is_answered()
+    }
+
+    #[getter]
+    fn is_done(&self) -> bool {
+        self.is_done.load(Relaxed)
+    }
+
+    /// The id of the claim that the handler's calls share: its own, or else that of a caller in this process.
+    #[getter]
+    pub(crate) fn claim(&self) -> Option<u64> {
+        Some(self.claim.load(Relaxed)).filter(|claim| *claim != NO_CLAIM)
+    }
+
+    fn note_claim(&self, claim: u64) {
+        self.claim.store(claim, Relaxed);
     }
 
     #[getter]

@@ -19,6 +19,7 @@ use crate::{
     limits,
     lock::lock,
     op::Op,
+    own_calls::Places,
     service::{Declaration, PythonService, identify},
     tls::Tls,
 };
@@ -62,6 +63,7 @@ pub(crate) struct Server {
     running: Mutex<Option<Arc<ucrpc::Server>>>,
     #[pyo3(get)]
     addresses: Vec<String>,
+    _places: Arc<Places>,
 }
 
 #[pymethods]
@@ -115,8 +117,9 @@ impl Server {
             ServeError::Transport(error) => setup_failed(error),
             other => invalid(other),
         })?;
-        let addresses = server.addresses().iter().map(ToString::to_string).collect();
-        Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses })
+        let addresses: Vec<_> = server.addresses().iter().map(ToString::to_string).collect();
+        let _places = Places::of(&addresses).serve();
+        Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses, _places })
     }
 
     fn shutdown(&self, grace: f64) -> PyResult<Op> {

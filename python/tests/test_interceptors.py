@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import json
 import threading
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -13,7 +14,9 @@ from support import PATIENCE, listen_address, until
 from test_cancellation import eventually
 
 import ucrpc
+from ucrpc import _native
 from ucrpc._dtypes import Array
+from ucrpc._options import STREAM_OPTIONS, Prepared
 
 pytestmark = pytest.mark.usefixtures("size")
 
@@ -116,6 +119,31 @@ def test_what_handlers_and_interceptors_can_do(kind: type[Plain], workers: int, 
         with pytest.raises(ucrpc.Internal, match="KeyError"):
             channel.bind(remote.fail, metadata={})(X)
         assert list(remote.count(X)) == ["ada"]
+
+
+@KINDS
+@pytest.mark.parametrize("is_upload", [True, False], ids=["upload", "download"])
+def test_all_metadata_follows_a_result_in_pieces(kind: type[Plain], workers: int, is_upload: bool) -> None:
+    """The client is one that reads metadata, which bound functions do not return."""
+    message = b'{"x":{"$array":"x"}}'
+    with served(kind(), workers, on_loop) as (channel, _), pytest.MonkeyPatch.context() as patch:
+        for copied in (X.nbytes, 0):
+            patch.setattr("ucrpc._served_pieces._MAX_INTERCEPTED_SNAPSHOT", copied)
+            patch.setattr("ucrpc._served_pieces._MAX_SNAPSHOT", copied)
+            sender, pieces = _native.pipe()
+            sender.send([message, b'\n[["x","float64",[5]]]\n', X]).wait()
+            sender.finish()
+
+            metadata = {"tenant": "ada", "ucrpc-trailer": ""}
+            sent = None if is_upload else {"x": X}
+            options = Prepared({"metadata": metadata, "send": sent, "timeout": PATIENCE}, STREAM_OPTIONS)
+            assert channel._native is not None
+            opening = channel._native.open(
+                "test.Served/describe:pieces", pieces if is_upload else message, options, None
+            )
+            result, trailer = ucrpc.Stream(opening.wait()[0], None, _native.Unread.read, None)
+            assert json.loads(result.partition(b"\n")[0])["metadata"] == {"tenant": "ada"}
+            assert json.loads(trailer) == {"by": "handler", "took": "1 ms"}
 
 
 def test_an_interceptor_sees_the_arrays_first_only_if_they_travel_whole(request: pytest.FixtureRequest) -> None:

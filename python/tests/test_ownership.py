@@ -1,22 +1,24 @@
 """Memory that a call receives into has one owner, and the manual's engine never reports a mixture of two models."""
 
 import asyncio
+import concurrent.futures
 import contextlib
+import functools
 import os
 import random
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
 import pytest
-from support import PATIENCE, listen_address, until
+from support import PATIENCE, listen_address, start_script, until
 from test_cancellation import eventually
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _native, _pieces, _values
+from ucrpc import _native, _ownership, _pieces, _values
 from ucrpc._dtypes import Array
 from ucrpc._reactor import finish
 
@@ -352,3 +354,110 @@ def test_a_call_that_expires_during_into_writes_nothing(workers: int) -> None:
             with pytest.raises(ucrpc.DeadlineExceeded):
                 remote(page_of(1))
     assert not any(written) and not own.any()
+
+
+class Relay:
+    """`load` has more to put into its arrays, and gets that in the way that `fetch` takes."""
+
+    def __init__(self) -> None:
+        self.own = page_of(0)
+        self.fetch: Callable[[], object] = lambda: None
+
+    def load(self, page: Array) -> float:
+        self.fetch()
+        return float(page.max())
+
+    def store(self, page: Array) -> None:
+        assert ucrpc.context().metadata == {}
+
+    def full(self) -> Array:
+        return page_of(2)
+
+    def forward(self) -> Array:
+        self.fetch()
+        return page_of(3)
+
+
+@contextlib.contextmanager
+def relayed(transport: str = "tcp") -> Iterator[tuple[Relay, ucrpc.Channel, Any]]:
+    relay = Relay()
+    into = dict.fromkeys(["load", "store"], lambda: {"page": relay.own})
+    with ucrpc.Server(listen_address(transport), ucrpc.Service.of(relay, "test.Relay", into=into), workers=4) as server:
+        channel = ucrpc.Channel(server.address.replace("127.0.0.1", "localhost"), timeout=PATIENCE)
+        yield relay, channel, channel.proxy(Relay, "test.Relay")
+
+
+@pytest.mark.parametrize("transport", ["tcp", "shm", "mem"])
+def test_a_call_to_the_own_process_shares_the_memory_of_its_caller(transport: str) -> None:
+    with relayed(transport) as (relay, channel, remote):
+        into = {"result": relay.own}
+        for fetch in (functools.partial(remote.store, page_of(2)), channel.bind(remote.full, into=into)):
+            relay.fetch = fetch
+            assert remote.load(page_of(1)) == 2
+            # The client owns the memory here, and the handler between has no `into`.
+            assert (channel.bind(remote.forward, into=into)() == 3).all()
+
+
+def test_a_claim_is_not_named_to_other_processes() -> None:
+    source = """
+    import sys, ucrpc
+    service = ucrpc.Service("test.Other")
+
+    @service.raw
+    def keys(message, cx):
+        cx.send({"x": bytes(1)})
+        return b" ".join(key for key, _ in cx._request.metadata)
+
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+        print(server.address)
+        sys.stdin.read()
+    """
+    with start_script(source) as child, relayed():
+        channel = ucrpc.Channel(child.address, timeout=PATIENCE)
+        assert channel.call("test.Other/keys", metadata={"a": "b"}, into={"x": bytearray(1)}).message == b"a"
+
+
+def test_a_handlers_pool_shares_its_memory_after_one_wait(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with relayed() as (relay, channel, remote), concurrent.futures.ThreadPoolExecutor(1) as pool:
+        fill = channel.bind(remote.full, into={"result": relay.own})
+        relay.fetch = lambda: pool.submit(fill).result(PATIENCE / 4)
+        for patience in (0.01, PATIENCE):
+            monkeypatch.setattr(_ownership, "PATIENCE", patience)
+            assert remote.load(page_of(1)) == 2
+    assert sum("running handler of test.Relay/load" in it for it in caplog.messages) == 1
+
+
+def test_other_calls_wait_for_a_running_handler(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    claims: list[int | None] = []
+    released = threading.Event()
+
+    def hold() -> None:
+        claims.append(ucrpc.context()._request.claim)
+        assert released.wait(PATIENCE)
+
+    with relayed() as (relay, channel, remote), concurrent.futures.ThreadPoolExecutor(1) as pool:
+        relay.fetch = hold
+        loading = ucrpc.future(remote.load, page_of(1))
+        until(lambda: claims)
+        fill = channel.bind(remote.full, into={"result": relay.own})
+
+        # No handler has started the main thread, and the claim in this request is of another process.
+        monkeypatch.setattr(_ownership, "PATIENCE", 0.01)
+        with pytest.raises(ucrpc.DeadlineExceeded, match="another call has owned"):
+            channel.bind(fill, timeout=0.1)()
+        foreign = channel.bind(remote.store, metadata={"ucrpc-claim": f"{0:016x}.{claims[0]}"})
+        calls = [ucrpc.future(foreign, page_of(2))]
+        until(lambda: any("test.Relay/store is waiting" in it for it in caplog.messages))
+
+        # This handler returns without the thread's call.
+        monkeypatch.setattr(_ownership, "PATIENCE", PATIENCE)
+        calls.append(pool.submit(ucrpc.future, fill).result())
+        released.set()
+        assert loading.result() == 1
+        for call in calls:
+            call.result()
+    assert not any("running handler" in it for it in caplog.messages)

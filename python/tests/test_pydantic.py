@@ -179,12 +179,16 @@ def test_a_drawn_model_arrives_unchanged_and_is_refused_only_if_it_cannot(data: 
     drawn = data.draw(st.sampled_from([drawn, in_list(drawn)]))
     value, is_lost = data.draw(drawn.values)
     with Remote(drawn.hint) as remote:
+        by_name = remote.channel.bind("test.Models/echo")
         if not is_lost:
-            assert outline([remote.echo(value), *remote.stream(value), *remote.got]) == outline([value] * 3)
+            by_name(value=value)
+            assert outline([remote.echo(value), *remote.stream(value), *remote.got]) == outline([value] * 4)
             return
 
         with pytest.raises(ucrpc.InvalidArgument, match="would not arrive as it is"):
             remote.echo(value)
+        with pytest.raises(ucrpc.InvalidArgument, match="would not arrive as it is"):
+            by_name(value=value)
         remote.got.append(value)
         with pytest.raises(ucrpc.Internal, match="would not arrive as it is"):
             remote.give()
@@ -227,6 +231,29 @@ def test_a_refusal_names_the_place_and_no_value() -> None:
         remote.echo(Command(actions=[Pause(request="a"), Abort(request="secret")]))
     assert "Command.actions[...] has the type Abort, and would get Pause" in caught.value.message
     assert caught.value.did_not_run and "secret" not in caught.value.message
+
+
+@pytest.mark.usefixtures("size")
+def test_a_call_by_name_is_refused_only_for_an_argument_that_becomes_the_model_again() -> None:
+    class Prompt(BaseModel):
+        text: Annotated[str, pydantic.AfterValidator(lambda it: "<s>" + it)]
+
+    @dataclasses.dataclass
+    class Prompts:
+        all: dict[str, list[Prompt]]
+
+    service = ucrpc.Service("test.Prompts", typed=True)
+
+    @service.method
+    def texts(plain: Any, typed: Prompts, x: Array) -> list[str]:
+        return [plain["text"], typed.all["a"][0].text]
+
+    with ucrpc.Server(f"mem://models-{next(_numbers)}", service) as server:
+        by_name = ucrpc.Channel(server.address, timeout=PATIENCE).bind("test.Prompts/texts")
+        sent = Prompt(text="a")
+        assert by_name(x=np.ones(1), typed={"all": {"a": [{"text": "b"}]}}, plain=sent) == ["<s>a", "<s>b"]
+        with pytest.raises(ucrpc.InvalidArgument, match="'typed' would not arrive as it is"):
+            by_name(x=np.ones(1), typed=Prompts({"a": [sent]}), plain={"text": "b"})
 
 
 def test_what_worked_by_a_documented_rule_is_not_refused() -> None:

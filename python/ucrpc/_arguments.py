@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from . import _json, _native, _unset
-from ._audit import Audit
+from ._audit import Audit, is_flagged
 from ._decorators import is_generator
 from ._dtypes import Array
 from ._errors import Internal, InvalidArgument, RpcError, bad_response
@@ -180,6 +180,11 @@ class TypedSignature(Signature):
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
+            if slot.has_models and slot.audit.may_change and is_flagged(message, name):
+                raise InvalidArgument(
+                    f"the argument {name!r} would not arrive as it is, because a union or a validator changes its "
+                    "model: a call through a proxy or a bound method names the field"
+                )
             try:
                 arguments[name] = slot.converter.convert(plain, unset)
                 if slot.watches_receiving:

@@ -10,14 +10,16 @@ import datetime
 import functools
 import importlib
 import re
+import sys
 import typing
 import zoneinfo
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterator, Mapping, Set
 from typing import Any
 
 import msgspec
 
 from . import _json, _unset, _values
+from ._dtypes import Array
 from ._layout import Malformed
 from ._logging import log
 from ._models import restorer_of
@@ -27,6 +29,11 @@ _INTEGER_KEY = re.compile(rb'"-?[0-9]+":')
 # pydantic's other metadata parses the input of a constructor, or looks at the machine, as `FilePath` does.
 _CONSTRAINTS = ("AfterValidator", "AllowInfNan", "FieldInfo", "StringConstraints", "UuidVersion")
 _AMBIGUOUS = "let JSON tell the members of the union apart, as a Literal field does"
+# This and a byte for each argument may follow the JSON of a call by name. Other readers see only white space.
+_FLAGS = b"\r"
+_CHANGES = b"\t"
+_STAYS = b" "
+_SCALARS = frozenset([str, bytes, int, float, bool, type(None)])
 
 
 class Audit:
@@ -48,6 +55,8 @@ class Audit:
         self._times = Search(root, lambda it: it.kind is datetime.datetime) or None
         self._records = Search(root, lambda it: it.fields and _ignores_unknown(it.kind)) or None
 
+        self.may_change = bool(self._models)
+        """The annotation has a model with unions or validators."""
         self.watches_sending = bool(self._models or self._untyped or self._excluding or self._nesting or self._times)
         self.watches_receiving = bool(self._constrained or self._records)
 
@@ -122,6 +131,43 @@ class Audit:
                 )
                 self._checks[shape] = lambda value: adapter.validate_python((value,))
         return shape in self._checks
+
+
+def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+    """Only the server knows if an argument becomes a model again, so this flags those that would then change."""
+    message, arrays = _values.encode(arguments)
+    changing = [name for name, value in arguments.items() if any(_change_in(it, type(it)) for it in _unstable(value))]
+    if changing:
+        message += _FLAGS + b"".join(_CHANGES if name in changing else _STAYS for name in arguments)
+    return message, arrays
+
+
+def is_flagged(message: bytes, name: str) -> bool:
+    """Returns true if `encode_by_name` has found that this argument would change."""
+    before = message.rstrip(_CHANGES + _STAYS)
+    if not before.endswith(_FLAGS):
+        return False
+    flags = dict(zip(_json.parse(message), message[len(before) :], strict=False))
+    return flags.get(name) == _CHANGES[0]
+
+
+def _unstable(value: Any) -> Iterator[Any]:
+    """The outermost models in a value, if they have unions or validators."""
+    pending = [value] if "pydantic" in sys.modules else []
+    while pending:
+        value = pending.pop()
+        kind: Any = type(value)
+        if is_model(kind):
+            if restorer_of(kind).may_change:
+                yield value
+        elif isinstance(value, Mapping):
+            pending.append(list(value.values()))
+        elif isinstance(value, COLLECTIONS) and not _SCALARS.issuperset(map(type, value)):
+            pending += value
+        elif isinstance(value, msgspec.Struct):
+            pending += msgspec.structs.astuple(value)
+        elif dataclasses.is_dataclass(kind):
+            pending += [getattr(value, it.name, None) for it in dataclasses.fields(value)]
 
 
 def _is_constraint(metadata: object) -> bool:

@@ -7,7 +7,7 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-from . import _arrays, _json, _layout, _native, _values
+from . import _arrays, _audit, _json, _layout, _native
 from ._arguments import Signature, TypedSignature
 from ._caller import Caller, parent
 from ._dtypes import Array
@@ -84,7 +84,7 @@ class Binding:
             if self._signature is not _UNKNOWN:
                 raise
             # A name does not say whether its service is typed, and only a typed one can expect these values.
-            return _values.encode(arguments)
+            return _audit.encode_by_name(arguments)
 
     def start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result."""
@@ -171,7 +171,9 @@ class Binding:
         else:
             return (yield from self._exchange(request, sender, replies, into))
 
-        return (yield from self._whole(channel, served, self._prepare(arrays, into), message))
+        if prepared := self._prepare(arrays, into):
+            prepared.claim = opening.claim
+        return (yield from self._whole(channel, served, prepared, message))
 
     def _exchange(
         self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None

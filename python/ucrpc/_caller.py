@@ -5,7 +5,6 @@ import contextvars
 import errno
 import math
 import os
-import time
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
@@ -13,7 +12,6 @@ from typing import Any, TypeVar, Unpack
 from . import _logging, _native
 from ._context import current
 from ._dtypes import Array
-from ._errors import DeadlineExceeded
 from ._options import (
     ChannelOptions,
     ChannelSettings,
@@ -21,8 +19,9 @@ from ._options import (
     check_names,
     check_types,
 )
+from ._ownership import wait_as_client
 from ._received import Reply, unpack_response
-from ._steps import Steps, Timed
+from ._steps import Steps
 
 T = TypeVar("T")
 
@@ -69,14 +68,17 @@ class Caller:
     ) -> Steps[T]:
         """Runs `call` while it owns the memory of `into`. The wait for that shortens the timeout in its `options`."""
         served = current.get()
-        claim = _native.Claim(list(into.values()), None if served is None else served._claim)
+        claim = _native.Claim(list(into.values()), None if served is None else served._request.claim)
+        options.claim = claim.id
         try:
             if claim.is_waiting:
                 timeout = self._settings.timeout if options.timeout is None else options.timeout
-                left = yield from _wait_for(claim, timeout)
+                limits = (timeout, None if (request := parent()) is None else request.time_left)
+                limit = min((it for it in limits if it is not None), default=math.inf)
+                waited = yield from wait_as_client(claim, served, limit)
                 # The channel's timeout does not limit a whole upload.
-                if options.timeout is not None or not is_upload:
-                    options.timeout = left
+                if timeout is not None and (options.timeout is not None or not is_upload):
+                    options.timeout = max(timeout - waited, 0.0)
             return (yield from call)
         finally:
             claim.release()
@@ -97,23 +99,6 @@ def _call(
 ) -> Steps[Reply[bytes]]:
     body, parts = yield channel.call(method, request, options, parent())
     return Reply(body, unpack_response(parts, options, body))
-
-
-def _wait_for(claim: _native.Claim, timeout: float | None) -> Steps[float | None]:
-    """Waits within the deadline of the call, and returns what is left of its `timeout`."""
-    start = time.monotonic()
-    limits = (timeout, None if (served := parent()) is None else served.time_left)
-    limit = min((it for it in limits if it is not None), default=math.inf)
-    try:
-        yield claim.granted() if limit == math.inf else Timed(claim.granted(), limit)
-    except TimeoutError:
-        error = DeadlineExceeded(
-            "another call has owned the memory of into until the deadline: use other arrays, or if that call's handler "
-            "has started this thread, run it with contextvars.copy_context()"
-        )
-        error.did_not_run = True
-        raise error from None
-    return None if timeout is None else max(timeout - (time.monotonic() - start), 0.0)
 
 
 def parent() -> _native.Request | None:

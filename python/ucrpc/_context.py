@@ -18,6 +18,10 @@ from ._received import Contents, Received
 
 T_co = TypeVar("T_co", covariant=True)
 
+TRAILER_KEY = "ucrpc-trailer"
+# These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`.
+_OWN_KEYS = (TRAILER_KEY, "ucrpc-claim")
+
 
 class Context(Received):
     """The call that a handler serves: the caller's `metadata`, `arrays` and `views`, and what to `send` back."""
@@ -56,6 +60,8 @@ class Context(Received):
     def _get(self) -> Contents:
         if self._contents is None:
             metadata = _metadata.decode(self._request.metadata)
+            for key in _OWN_KEYS:
+                metadata.pop(key, None)
             try:
                 sources = _layout.views(metadata.pop(_layout.KEY, None), self._request.attachment or b"")
             except _layout.Malformed as error:
@@ -88,7 +94,7 @@ class Context(Received):
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
-        from a `Region` in a call in pieces, may have left by then, and further arrays do not join it.
+        from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """
         if self._request.is_answered and not self._is_in_pieces:
             raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")

@@ -9,6 +9,7 @@ from ._arguments import Signature
 from ._context import Context, check_alive
 from ._errors import InvalidArgument, bad_request
 from ._layout import Malformed
+from ._ownership import Owner
 from ._pieces import Incoming
 from ._runners import Runner
 from ._steps import Steps
@@ -18,7 +19,7 @@ Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, An
 
 
 class Destination:
-    def __init__(self, choose: Chooser, method: Callable[..., Any], signature: Signature, is_exact: bool):
+    def __init__(self, path: str, choose: Chooser, method: Callable[..., Any], signature: Signature, is_exact: bool):
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
 
@@ -28,6 +29,7 @@ class Destination:
             if it.name not in known and it.default is it.empty:
                 raise TypeError(f"into takes {it.name!r}, which is no parameter of its method")
 
+        self.owner = Owner(path)
         self._choose = choose
         self._signature = signature
         self._is_exact = is_exact
@@ -42,6 +44,7 @@ class Destination:
         except Malformed as error:
             raise bad_request(str(error)) from None
         cx._set_arrays(request.arrays)
+        self.owner.begin_handler(cx)
 
     async def place(
         self, request: Incoming, cx: Context, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
@@ -67,9 +70,10 @@ class Destination:
             _refuse_others(request, {name: it for name, it in references.items() if name in chosen})
 
         if targets:
-            cx._claim = _native.Claim(list(targets.values()), None)
+            cx._claim = _native.Claim(list(targets.values()), cx._request.claim)
+            cx._request.note_claim(cx._claim.id)
             cx._until_end().callback(cx._claim.release)
-            await runner.acquire(cx._claim, cx._request)
+            await runner.acquire(cx._claim, cx._request, self.owner)
             cx._has_written = True
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:

@@ -51,8 +51,8 @@ class Handler:
         current.set(cx)
         try:
             response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
-            if self.pieces is not None and cx._sender is None:
-                await self.pieces.send_copied(response, cx, runner)
+            if self.pieces is not None:
+                await self.pieces.finish(response, cx, runner)
 
             if cx._sender is None:
                 cx._reply(response, runner.host)

@@ -103,10 +103,9 @@ class CallOptions(StreamOptions, total=False):
     `into`: Receives the response's arrays with these names, whose dtypes and shapes must match, or it raises
       `ValueError`. Do not use the arrays until the call has returned or raised. After an exception, their content is
       arbitrary. If another call of this process receives into any of these bytes, this one waits within its deadline
-      before it is sent. A handler's calls do not wait for the handler's own `into`, if they have its context variables.
-      Its tasks do, and another thread needs `contextvars.copy_context`. A server that stores arrays must also keep the
-      metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose dtype and shape nothing can
-      check.
+      before it is sent. `Service.method` says which calls share the memory of a handler instead. A server that stores
+      arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose
+      dtype and shape nothing can check.
     """
 
     into: Mapping[str, ArrayLike] | None
@@ -145,7 +144,7 @@ def with_description(
 class Prepared:
     """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
 
-    __slots__ = ("_expected", "into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
+    __slots__ = ("_expected", "claim", "into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
 
     def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
         check_names(options, known)
@@ -168,6 +167,7 @@ class Prepared:
         self._expected = ("", b"")
         self.into: dict[str, Array] | None = None
         self.targets: list[Array] = []
+        self.claim: int | None = None
         if (into := options.get("into")) is not None:
             self.receive_into(to_targets(into))
 

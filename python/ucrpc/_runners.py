@@ -7,13 +7,15 @@ suspending, so a thread runs that coroutine to its end without a loop.
 import abc
 import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
-from . import _native, _steps
+from . import _native, _ownership, _steps
 from ._context import check_alive
 from ._errors import DeadlineExceeded, RpcError
+from ._ownership import Owner
 from ._reactor import finish
 from ._steps import Step, Steps, Timed
 from ._visit import Visit
@@ -32,7 +34,7 @@ class Runner(abc.ABC):
         """The result of an operation."""
 
     @abc.abstractmethod
-    async def acquire(self, claim: _native.Claim, request: _native.Request) -> None:
+    async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
         """Returns when the call owns the memory. Raises if the call is over by then."""
 
     @abc.abstractmethod
@@ -72,9 +74,13 @@ class OnLoop(Runner):
     async def wait(self, step: Step) -> Any:
         return await _steps.wait_on_loop(step)
 
-    async def acquire(self, claim: _native.Claim, request: _native.Request) -> None:
+    async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
         if claim.is_waiting:
-            await finish(claim.granted())
+            warning = asyncio.get_running_loop().call_later(_ownership.PATIENCE, owner.note_long_wait)
+            try:
+                await finish(claim.granted())
+            finally:
+                warning.cancel()
         check_alive(request)
 
     async def resolve(self, awaitable: Awaitable[T], request: _native.Request) -> T:
@@ -106,8 +112,11 @@ class OnThread(Runner):
             return False
         return True
 
-    async def acquire(self, claim: _native.Claim, request: _native.Request) -> None:
+    async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
+        start = time.monotonic()
         while claim.is_waiting and not self._ends_soon(claim.granted()):
+            if time.monotonic() - start > _ownership.PATIENCE:
+                owner.note_long_wait()
             check_alive(request)
         if self.host is not None:
             # Only the dispatcher learns of a cancellation, and it has not run during `into`.

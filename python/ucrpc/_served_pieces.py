@@ -6,15 +6,17 @@ one. They run inside the interceptors, which may hold a lock on the arrays, unle
 
 import contextlib
 import enum
+import json
 from collections.abc import Iterator
 
-from . import _arrays, _native
-from ._context import Context
+from . import _arrays, _metadata, _native
+from ._context import TRAILER_KEY, Context
 from ._destination import Destination
 from ._errors import Cancelled, ResourceExhausted, bad_request
 from ._layout import Malformed
 from ._pieces import Incoming, Outgoing
 from ._runners import Runner
+from ._steps import Steps
 
 # Other tasks run while the result of an async handler leaves, so one of up to so many bytes is copied first.
 _MAX_SNAPSHOT = 256 << 20
@@ -68,6 +70,8 @@ class Pieces:
             raise bad_request(str(error)) from None
 
         cx._set_arrays(request.arrays)
+        if destination is not None:
+            destination.owner.begin_handler(cx)
         return request.message
 
     async def copy_or_send(
@@ -84,15 +88,26 @@ class Pieces:
                 return
         await self._send(message, cx, runner)
 
-    async def send_copied(self, message: bytes, cx: Context, runner: Runner) -> None:
+    async def finish(self, message: bytes, cx: Context, runner: Runner) -> None:
+        """Sends what is left after the interceptors: a result that was copied, and the metadata."""
         if cx._claim is not None:
             cx._claim.release()
-        await self._send(message, cx, runner)
+        if cx._sender is None:
+            await self._send(message, cx, runner)
+
+        # The response that opens a stream leaves before the interceptors end, and in an upload even before the handler.
+        if cx._sender is not None and TRAILER_KEY in _metadata.decode(cx._request.metadata):
+            metadata, _ = cx._response or ({}, {})
+            await runner.transfer(_send_trailer(cx._sender, metadata))
 
     async def _send(self, message: bytes, cx: Context, runner: Runner) -> None:
         response = Outgoing(message, cx._take_arrays(), self._max_message, "server")
         sender = cx._open()
-        # Interceptors may still call `cx.send`. A bound function returns only the result, so no caller misses that.
+        # Interceptors may still call `cx.send`.
         cx._is_in_pieces = True
         if not await runner.transfer(response.send(sender)):
             raise Cancelled("nobody reads the result any more")
+
+
+def _send_trailer(sender: _native.Sender, metadata: dict[str, str]) -> Steps[None]:
+    yield sender.send(json.dumps(metadata).encode())

@@ -44,7 +44,7 @@ class Method(Generic[P, R_co]):
         return self._function(*args, **kwargs)
 
     def _handler(self, into: Chooser | None, is_exact: bool) -> Handler:
-        destination = None if into is None else Destination(into, self._function, self._signature, is_exact)
+        destination = None if into is None else Destination(self._path, into, self._function, self._signature, is_exact)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
             return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
@@ -102,8 +102,9 @@ class Service(Servable):
     - An integer becomes a `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
     - A `NamedTuple` travels by position, so both sides need its fields in the same order.
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
-    - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. A
-      call by name has no annotation for that. Private attributes do not travel, and a `SecretStr` raises `TypeError`.
+    - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
+      a call by name, the sender tries the value's own class, and the server refuses it if it expects such a model.
+    - Private attributes do not travel, and a `SecretStr` raises `TypeError`.
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
@@ -179,6 +180,12 @@ class Service(Servable):
           parameter that it names. A later failure may leave the arrays partly written, as `Context.has_written` shows.
         - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
           other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
+          The first wait of more than 1 s gets a warning in the log.
+        - Calls with the handler's context variables share the memory. So does what they cause on a server of this
+          process, if their channel has its port or path and they are not `detached`.
+        - A client's call without a context may come from the handler's thread pool. Unless it is on the main thread,
+          it waits for a running handler for 1 s or half of the time left, and then shares its memory, with a warning.
+          From then on, such calls do not wait for this method's handlers, but still for their transfers.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
         - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
           one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.
