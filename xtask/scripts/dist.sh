@@ -92,6 +92,8 @@ archive() { # ARCHITECTURE WORKSPACE PACKAGE PROGRAM
     local folder=$work/archives/$name
     mkdir -p "$folder"
     cp -r ./*.md LICENSE-* docs "$work/$target/release/$4" "$folder"
+    # These parts of the manual lie next to their code.
+    cp --parents raft/ucblk/FORMAT.md raft/ucblk/benches/README.md python/benches/README.md "$folder"
     git rev-parse HEAD >"$folder/COMMIT"
     (cd "$2" && notices "$3" "$target" "$folder")
     tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$work/archives" "$name"
