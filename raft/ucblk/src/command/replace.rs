@@ -129,7 +129,7 @@ async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Resul
 /// Lets the node of `--from` take those of its blocks for intact that a transfer has put in doubt, if they match their hash elsewhere.
 async fn vouch(cluster: &Cluster, found: &Found<'_>, from: Option<&str>) -> Result<()> {
     let Some(source) = from else { return Ok(()) };
-    // Whether the node can be a source at all shows when it is asked to lead. An earlier release does not know this call.
+    // An earlier release does not know this call. A node that cannot be a source fails later, when it is asked to lead.
     let _ = cluster.node(source)?.vouch(VolumeId { volume: found.volume.id }).await;
     Ok(())
 }

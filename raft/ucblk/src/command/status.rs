@@ -85,6 +85,8 @@ fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Op
     for (found, health) in survey.volumes().iter().zip(&volumes) {
         if *health == Health::NoQuorum {
             remarks.extend(best_log(found));
+        } else {
+            remarks.extend(stopped_for_good(found).map(|address| rebuild(found, address)));
         }
     }
     remarks.extend(cluster.addresses.iter().filter(|address| is_unused(survey, address)).map(|address| {
@@ -162,22 +164,47 @@ fn wait(found: &Found<'_>) -> Option<String> {
 }
 
 /// Where to salvage a volume without a quorum, unless two replicas only wait for their disks or for each other.
-fn best_log(found: &Found<'_>) -> Option<String> {
+fn best_log(found: &Found<'_>) -> Vec<String> {
     let replicas = || found.replicas.iter().map(|(.., info)| info);
     let may_return =
         |info: &ReplicaInfo| info.awaits_disk || (!info.is_torn && ![Role::Failed, Role::Empty].contains(&info.role()));
     if replicas().filter(|info| may_return(info)).count() > 1 {
-        return None;
+        return Vec::new();
     }
 
-    let (last, addresses) = recency::most_recent(found)?;
+    let name = &found.volume.name;
     let told = replicas().filter(|info| info.last_entry.is_some()).count();
-    Some(format!(
-        "the most recent log of {} is on {} ({}; logs compared: {told}); if the others are lost for good, salvage it there",
-        found.volume.name,
-        addresses.join(" and "),
-        recency::show(last)
-    ))
+    let best = recency::most_recent(found).map(|(last, addresses)| {
+        format!(
+            "the most recent log of {name} is on {} ({}; logs compared: {told}); if the others are lost for good, salvage it there",
+            addresses.join(" and "),
+            recency::show(last)
+        )
+    });
+
+    let stopped: Vec<_> = stopped_for_good(found).collect();
+    let others = (!stopped.is_empty()).then(|| {
+        format!(
+            "{name} has stopped on {}, whose files may have the latest writes, so keep them; if no quorum returns, salvage it there \
+             too, and create a new volume from the image whose log is the most recent",
+            stopped.join(" and ")
+        )
+    });
+    best.into_iter().chain(others).collect()
+}
+
+/// The addresses of the failed replicas that their nodes will not open again. An earlier release does not set `awaits_disk`.
+fn stopped_for_good<'a>(found: &Found<'a>) -> impl Iterator<Item = &'a str> {
+    let stays = |info: &ReplicaInfo| info.role() == Role::Failed && !info.awaits_disk && !info.has_run_out_of_room();
+    found.replicas.iter().filter(move |(.., info)| stays(info)).map(|(address, ..)| *address)
+}
+
+fn rebuild(found: &Found<'_>, address: &str) -> String {
+    format!(
+        "{} has stopped on {address}, and cannot afford to lose another replica; if its files there are damaged, stop that node, move \
+         its folder volumes/{:016x} away, start it, and run `ucblk replace {address} {address}`",
+        found.volume.name, found.volume.id
+    )
 }
 
 fn failure(info: &ReplicaInfo) -> String {

@@ -128,7 +128,8 @@ impl Shared {
         }
         self.backlog.send_modify(|backlog| *backlog -= bytes);
         let mut memory = self.memory.lock().unwrap();
-        (memory.written, memory.file_bytes) = (written.unwrap_or(memory.written), file_bytes);
+        memory.written = written.unwrap_or(memory.written);
+        memory.file_bytes = file_bytes;
         memory.pop_front_while(|memory, entry| memory.bytes > RECENT_BYTES && entry.log_id.index < memory.written);
         Ok(())
     }

@@ -17,17 +17,20 @@ use super::sparse::BLOCK;
 /// How often the same blocks are written before the disk counts as failing.
 const ATTEMPTS: usize = 3;
 
+/// Files that end within so many bytes of the mark are compared. That is about the most that one sync covers, and at least one full file.
+const RECENT_BYTES: u64 = 32 << 20;
+
 pub(super) fn reload_log(folder: &Folder) -> io::Result<()> {
     let synced = Mark::read(folder.path())?;
     for name in list(&folder.path().join("log"))? {
         let Ok(start) = Config::parse_chunk_file_name(&name) else { continue };
         let name = format!("log/{name}");
 
-        // A file that is full and synced has left the cache already.
+        // An older file has left the cache already.
         let cached = folder.open_to_read(&name)?;
         let len = cached.reader().metadata().map_err(at(cached.path()))?.len();
         let mut content = Vec::new();
-        if start.saturating_add(len) >= synced {
+        if start.saturating_add(len) >= synced.saturating_sub(RECENT_BYTES) {
             cached.reader().read_to_end(&mut content).map_err(at(cached.path()))?;
         }
 

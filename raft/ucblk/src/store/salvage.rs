@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use openraft::LogIdOptionExt;
+use raft_log::chunked_wal::Config;
 
 use super::directory::lock;
 use super::file::{at, list, sync_directory};
@@ -123,17 +124,41 @@ fn check_blocks(image: &Image) -> io::Result<()> {
     Ok(())
 }
 
-/// If the log has lost its end, or its newest file has a damaged record, it returns the log before that, and the error.
+/// A file of the log.
+struct LogFile {
+    path: PathBuf,
+    /// The offset of its first byte in the log.
+    start: u64,
+}
+
+impl LogFile {
+    fn all_in(log: &Path) -> io::Result<Vec<Self>> {
+        let file =
+            |name: &String| Some(Self { path: log.join(name), start: Config::parse_chunk_file_name(name).ok()? });
+        let mut files: Vec<_> = list(log)?.iter().filter_map(file).collect();
+        files.sort_by_key(|file| file.start);
+        Ok(files)
+    }
+
+    /// The bytes before its first damaged record or unreadable sector.
+    fn intact_bytes(&self) -> u64 {
+        let mut content = Vec::new();
+        let _ = File::open(&self.path).and_then(|mut file| file.read_to_end(&mut content));
+        tear::first_damage(&content).unwrap_or(content.len() as u64)
+    }
+}
+
+/// Returns the log from the entry `first` up to the next damage, and an error if later entries may be lost.
 fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, Option<io::Error>)> {
-    let log = folder.join("log");
-    let mut files: Vec<_> =
-        list(&log)?.iter().filter(|name| name.ends_with(".wal")).map(|name| log.join(name)).collect();
-    files.sort();
-    let error = match Mark::read(folder).and_then(|synced| copy_log(&files, u64::MAX, synced, draft, first)) {
-        Ok(wal) => {
-            let why = "the end of the log was torn, and the replica has not caught up since";
-            return Ok((wal, tear::is_noted(folder)?.then(|| damaged(why))));
-        }
+    let copy_to_the_end = |files: &[LogFile]| {
+        let wal = copy_log(files, u64::MAX, Mark::read(folder)?, draft, first)?;
+        let why = "the end of the log was torn, and the replica has not caught up since";
+        io::Result::Ok((wal, tear::is_noted(folder)?.then(|| damaged(why))))
+    };
+
+    let files = LogFile::all_in(&folder.join("log"))?;
+    let error = match copy_to_the_end(&files) {
+        Ok(whole) => return Ok(whole),
         // The copy will be gone, and has the damage of the original.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
             damaged(error.to_string().replace(&*draft.join(COPY).to_string_lossy(), &folder.to_string_lossy()))
@@ -141,21 +166,26 @@ fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, 
         Err(error) => error,
     };
 
-    // An unreadable sector ends the file as well.
-    let mut newest = Vec::new();
-    if let Some(path) = files.last() {
-        let _ = File::open(path).and_then(|mut file| file.read_to_end(&mut newest));
+    // Each file begins with the state of the log, so the files between two places with damage are a log of their own.
+    let parts: Vec<_> =
+        files.chunk_by(|file, next| file.start.checked_add(file.intact_bytes()) == Some(next.start)).collect();
+    if let [_, .., newest] = parts[..]
+        && let Ok(enough) = copy_to_the_end(newest)
+    {
+        return Ok(enough);
     }
-    let intact = tear::first_damage(&newest).unwrap_or(newest.len() as u64);
 
-    match copy_log(&files, intact, 0, draft, first) {
-        Ok(wal) => Ok((wal, Some(damaged(format!("the end of the log is damaged, and was left out: {error}"))))),
-        Err(_) => Err(error),
+    for part in parts.iter().rev() {
+        if let Ok(wal) = copy_log(part, part.last().map_or(0, LogFile::intact_bytes), 0, draft, first) {
+            return Ok((wal, Some(damaged(format!("the end of the log is damaged, and was left out: {error}")))));
+        }
     }
+    Err(error)
 }
 
-/// raft-log writes to a log that it opens. The copy has up to `newest_bytes` of the last file, and must reach the offset `synced`.
-fn copy_log(files: &[PathBuf], newest_bytes: u64, synced: u64, draft: &Path, first: u64) -> io::Result<Wal> {
+/// raft-log writes to a log that it opens. The copy has up to `newest_bytes` of the last file, and must reach the offset `synced`. It
+/// must have all of its entries from the index `first` on.
+fn copy_log(files: &[LogFile], newest_bytes: u64, synced: u64, draft: &Path, first: u64) -> io::Result<Wal> {
     let folder = draft.join(COPY);
     if folder.exists() {
         fs::remove_dir_all(&folder).map_err(at(&folder))?;
@@ -165,13 +195,13 @@ fn copy_log(files: &[PathBuf], newest_bytes: u64, synced: u64, draft: &Path, fir
     fs::create_dir_all(&log).map_err(at(&log))?;
     let folder = Folder::new(&folder);
     Mark::open(&folder)?.advance(synced)?;
-    for path in files {
-        let bytes = if Some(path) == files.last() { newest_bytes } else { u64::MAX };
+    for (number, LogFile { path, .. }) in (1..).zip(files) {
+        let bytes = if number == files.len() { newest_bytes } else { u64::MAX };
         let mut copy = File::create(log.join(path.file_name().unwrap_or_default())).map_err(at(&log))?;
         File::open(path).and_then(|file| io::copy(&mut file.take(bytes), &mut copy)).map_err(at(path))?;
     }
 
-    let wal = Wal::open(&folder, MAX_IO)?;
+    let wal = Wal::open_from(&folder, MAX_IO, first)?;
     if wal.purged().next_index() > first {
         return Err(damaged("the file `state` is older than the start of the log"));
     }

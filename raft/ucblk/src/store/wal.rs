@@ -51,8 +51,9 @@ impl raft_log::Types for Types {
 pub(crate) struct Synced {
     mark: Arc<Mark>,
     end: u64,
-    /// The file that this write has filled.
-    full_file: Option<String>,
+    has_filled_file: bool,
+    /// A full file whose cached pages may go after this sync.
+    spent_file: Option<String>,
     tell: oneshot::Sender<io::Result<()>>,
 }
 
@@ -60,13 +61,14 @@ impl raft_log::Callback for Synced {
     fn send(self, result: io::Result<()>) {
         let mut marked = result.and_then(|()| self.mark.advance(self.end));
         // A second sync for each write would double its time. So after a power cut, the mark may lack the last records of the newest file.
-        if self.full_file.is_some() {
+        if self.has_filled_file {
             marked = marked.and_then(|()| self.mark.sync());
         }
+        let spent_file = self.spent_file.filter(|_| marked.is_ok());
         let _ = self.tell.send(marked);
 
         // Only a restart or a follower that is far behind reads that file. Its pages serve the next one, or the image.
-        if let Some(Ok(file)) = self.full_file.map(File::open) {
+        if let Some(Ok(file)) = spent_file.map(File::open) {
             let _ = fadvise(&file, 0, None, Advice::DontNeed);
         }
     }
@@ -93,6 +95,9 @@ pub(super) struct Wal {
     mark: Arc<Mark>,
     /// The offsets of the open file, which count all bytes that the log has ever had.
     open_file: Range<u64>,
+    /// The file that was filled last. It stays cached until the next is full, because a disk that has dropped a part of a write may
+    /// report only the following one, and [`reload_log`] then needs the cache.
+    full_file: Option<ChunkId>,
     file_bytes: usize,
     /// A lower bound of the bytes that fit into the open file, where each record counts with [`RECORD_OVERHEAD`].
     room: usize,
@@ -119,10 +124,12 @@ fn load(path: &Path, file_bytes: usize) -> io::Result<RaftLog<Types>> {
     let mut config = raft_log::Config::new(path.to_str().ok_or_else(|| at(path)(damaged("the path is not UTF-8")))?);
     // The default would add 1 ms to each write. `Log` collects the entries that arrive during a sync.
     config.wal.flush_batch_wait = Some(Duration::ZERO);
-    (config.wal.chunk_max_size, config.wal.chunk_max_records) = (Some(file_bytes), Some(FILE_RECORDS));
+    config.wal.chunk_max_size = Some(file_bytes);
+    config.wal.chunk_max_records = Some(FILE_RECORDS);
     config.wal.read_buffer_size = Some(MAX_IO);
     // raft-log cannot read from the open file. After a truncation it may evict that file's entries, unless they all fit.
-    (config.log_cache_capacity, config.log_cache_max_items) = (Some(file_bytes + 2 * MAX_IO), Some(FILE_RECORDS + 2));
+    config.log_cache_capacity = Some(file_bytes + 2 * MAX_IO);
+    config.log_cache_max_items = Some(FILE_RECORDS + 2);
     RaftLog::open(Arc::new(config)).map_err(at(path))
 }
 
@@ -136,6 +143,11 @@ impl Wal {
 
     /// A log that has lost any part is refused. A replica that has forgotten a vote or entries must not take part in an election.
     pub(super) fn open(folder: &Folder, file_bytes: usize) -> io::Result<Self> {
+        Self::open_from(folder, file_bytes, 0)
+    }
+
+    /// As [`Self::open`], but the entries below the index `needed` may be missing. Such a log can only be read.
+    pub(super) fn open_from(folder: &Folder, file_bytes: usize, needed: u64) -> io::Result<Self> {
         let path = folder.path().join("log");
         let synced = Mark::read(folder.path())?;
         check_end(&path, end_of_files(&path)?, synced)?;
@@ -148,6 +160,7 @@ impl Wal {
         check_end(&path, if is_new_file { open.global_start } else { open.global_end }, synced)?;
         // raft-log notices a gap between two files, but not that the oldest is missing.
         let [first, end] = [log.log_state().purged(), log.log_state().last()].map(|id| id.map(|id| id.0).next_index());
+        let first = first.max(needed);
         if first < end && log.read(first, first + 1).next().is_none() {
             return Err(at(&path)(damaged("the log has lost its oldest file")));
         }
@@ -157,7 +170,8 @@ impl Wal {
     fn start(folder: &Folder, log: RaftLog<Types>, file_bytes: usize) -> io::Result<Self> {
         let mark = Arc::new(Mark::open(folder)?);
         let path = folder.path().join("log");
-        let mut wal = Self { log, folder: folder.clone(), path, mark, open_file: 0..0, file_bytes, room: 0 };
+        let mut wal =
+            Self { log, folder: folder.clone(), path, mark, open_file: 0..0, full_file: None, file_bytes, room: 0 };
         // This syncs the file that raft-log may have begun, and moves the mark.
         wal.write_and_wait(Vec::new())?;
         Ok(wal)
@@ -169,7 +183,7 @@ impl Wal {
         self.folder.check()
     }
 
-    /// Ends raft-log's thread, and makes sure that the disk has the newest file, before a reboot takes its cached pages.
+    /// Ends raft-log's thread, and makes sure that the disk has the newest files, before a reboot takes their cached pages.
     pub(super) fn finish(self) -> io::Result<()> {
         // The removal of purged files follows the last sync, and a drop would only log its failure.
         self.log.wait_worker_idle().map_err(|error| self.fail(error))?;
@@ -179,7 +193,9 @@ impl Wal {
 
     /// Begins a new file, so that the open one goes if all its entries are purged, and frees raft-log's buffers.
     pub(super) fn shrink(self) -> io::Result<Self> {
-        let (folder, path, file_bytes) = (self.folder.clone(), self.path.clone(), self.file_bytes);
+        let folder = self.folder.clone();
+        let path = self.path.clone();
+        let file_bytes = self.file_bytes;
         self.finish()?;
 
         // raft-log closes a file only when it is full, which under this limit it is after any record.
@@ -255,9 +271,11 @@ impl Wal {
             let records = FILE_RECORDS.saturating_sub(open.records_count as usize);
             self.file_bytes.saturating_sub(open.size as usize).min(records * RECORD_OVERHEAD)
         });
-        let is_full = self.open_file.start != file_before;
-        let full_file = is_full.then(|| self.log.config().wal.chunk_path(ChunkId(file_before)));
-        let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, full_file, tell };
+
+        let has_filled_file = self.open_file.start != file_before;
+        let spent = if has_filled_file { self.full_file.replace(ChunkId(file_before)) } else { None };
+        let spent_file = spent.map(|file| self.log.config().wal.chunk_path(file));
+        let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, has_filled_file, spent_file, tell };
         self.log.flush(true, Some(synced)).map_err(|error| self.fail(error))?;
         Ok(async { told.await.map_err(io::Error::other)? })
     }

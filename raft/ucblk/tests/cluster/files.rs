@@ -69,6 +69,16 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
         assert_eq!(fingerprint(&bed, &folder).await, before, "{damage}");
     }
     let replace = format!("replace {0} {0}", bed.address(0));
+    let name = folder.file_name().unwrap().display();
+    bed.status_says(&format!("move its folder volumes/{name} away, start it, and run `ucblk {replace}`")).await;
+
+    // Without a quorum, the damaged replica may have the only copy of a write.
+    bed.kill(1);
+    let report = bed.refuses("status", &format!("v has stopped on {}, whose files may have", bed.address(0))).await;
+    assert!(!report.contains(&replace), "{report}");
+    bed.start(&[1]).await;
+    write(&disk, 9, 9).await.unwrap();
+
     bed.refuses(&replace, "stop the node, move").await;
     bed.kill(0);
     bed.sh(&format!("mv {at} damaged")).await;

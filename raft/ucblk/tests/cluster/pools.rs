@@ -189,19 +189,31 @@ pub async fn verify_and_the_scrub_read_the_disk() {
 }
 
 pub async fn a_log_is_written_again_where_only_the_cache_has_it() {
-    let mut bed = Bed::new("tcp", "--election-timeout 1000");
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M");
     let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
     bed = bed.with_volume("1M").await;
-    write(&bed.open().await, 0, 1).await.unwrap();
+
+    // The first write fills a file of the log.
+    let disk = bed.open().await;
+    disk.write(0, filled(1, 128 << 10)).await.unwrap();
+    write(&disk, 0, 2).await.unwrap();
     bed.becomes_well().await;
 
     for node in [0, 1] {
+        // A follower may apply an entry before it has synced that.
+        let has_both = || bed.log_files(node).get(1).is_some_and(|file| file.metadata().unwrap().len() > BLOCK);
+        eventually("the log has both writes", async || has_both().then_some(())).await;
+        bed.sh(&format!("sync -f node{node}")).await;
+
         let path = bed.root.join(format!("pool{node}/disk"));
-        let file = bed.log_files(node).pop().unwrap();
-        let first_block = std::fs::read(file).unwrap()[..64].to_vec();
         let content = std::fs::read(&path).unwrap();
-        let block = content.chunks(BLOCK as usize).position(|block| block.starts_with(&first_block)).unwrap();
-        crate::bed::flip(&path, block as u64 * BLOCK + 70, 0);
+        for file in bed.log_files(node) {
+            // A plain read would put the file back into the cache.
+            bed.sh(&format!("dd if={} of=start bs={BLOCK} count=1 iflag=direct", file.display())).await;
+            let start = std::fs::read(bed.root.join("start")).unwrap();
+            let block = content.chunks(BLOCK as usize).position(|block| block == start).unwrap();
+            crate::bed::flip(&path, block as u64 * BLOCK + 70, 0);
+        }
     }
 
     // One node has its chance at its stop, and the other at its start.

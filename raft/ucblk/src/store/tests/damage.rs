@@ -211,6 +211,43 @@ async fn salvage_applies_a_log_up_to_its_torn_record() {
     }
 }
 
+/// As after a power cut, the image has only what the checkpoint covers.
+#[tokio::test]
+async fn salvage_applies_the_entries_from_the_checkpoint_up_to_the_next_damaged_file() {
+    // The files have the entries up to 3, 6, 9 and 10, and the damage is in the second entry of a file.
+    for (checkpoint, rotten, missing, last) in [
+        (0, &[1][..], None, 4),
+        (0, &[1, 2], None, 4),
+        (0, &[], Some(2), 6),
+        (5, &[1], None, 5),
+        (6, &[1], None, 10),
+        (6, &[], Some(0), 10),
+        (4, &[0, 2], None, 7),
+    ] {
+        let (root, folder, mut volume) = in_directory();
+        let mut entries = vec![open_entry()];
+        entries.extend((1..=10).map(|index| write(id(1, index), index << 16, vec![index as u8; 50_000])));
+        let mut log = Log::open(&Folder::new(&folder), FILE_BYTES).await.unwrap();
+        log.blocking_append(entries.clone()).await.unwrap();
+        log.close().await;
+        apply(&mut volume, &entries[..=checkpoint]).await;
+        volume.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+        let mut names = list(&folder.join("log")).unwrap();
+        names.retain(|name| name.ends_with(".wal"));
+        names.sort();
+        let path = |file: usize| folder.join("log").join(&names[file]);
+        rotten.iter().for_each(|file| poke(&path(*file), 75_000, b"rot"));
+        missing.into_iter().for_each(|file| std::fs::remove_file(path(file)).unwrap());
+
+        let case = format!("checkpoint {checkpoint}, damage in {rotten:?}, without {missing:?}");
+        assert_eq!(loss(&root).is_empty(), last == 10, "{case}");
+        let image = std::fs::read(root.path().join("image")).unwrap();
+        let applied: Vec<_> = (1..=10).map(|index| image[index << 16]).filter(|value| *value > 0).collect();
+        assert_eq!(applied, Vec::from_iter(1..=last), "{case}");
+    }
+}
+
 #[test]
 fn a_read_that_skips_holes_sees_all_data_and_all_damage() {
     const SIZE: u64 = PIECE - 512;
