@@ -66,22 +66,25 @@ class Caller:
     def _owning(
         self, into: Mapping[str, Array], call: Steps[T], options: Prepared, is_upload: bool = False
     ) -> Steps[T]:
-        """Runs `call` while it owns the memory of `into`. The wait for that shortens the timeout in its `options`."""
-        served = current.get()
-        claim = _native.Claim(list(into.values()), None if served is None else served._request.claim)
-        options.claim = claim.id
+        """Runs `call` while it owns the memory of `into`."""
+        claim = claim_for(into, options)
         try:
             if claim.is_waiting:
-                timeout = self._settings.timeout if options.timeout is None else options.timeout
-                limits = (timeout, None if (request := parent()) is None else request.time_left)
-                limit = min((it for it in limits if it is not None), default=math.inf)
-                waited = yield from wait_as_client(claim, served, limit)
-                # The channel's timeout does not limit a whole upload.
-                if timeout is not None and (options.timeout is not None or not is_upload):
-                    options.timeout = max(timeout - waited, 0.0)
+                yield from self._wait_for(claim, options, is_upload)
             return (yield from call)
         finally:
             claim.release()
+
+    def _wait_for(self, claim: _native.Claim, options: Prepared, is_upload: bool = False) -> Steps[None]:
+        """Waits within the deadline of a call, and shortens the timeout in its `options` by that time."""
+        timeout = self._settings.timeout if options.timeout is None else options.timeout
+        limits = (timeout, None if (served := parent()) is None else served.time_left)
+        limit = min((it for it in limits if it is not None), default=math.inf)
+        waited = yield from wait_as_client(claim, current.get(), limit)
+
+        # The channel's timeout does not limit a whole upload.
+        if timeout is not None and (options.timeout is not None or not is_upload):
+            options.timeout = max(timeout - waited, 0.0)
 
     def _exchange(self, method: str, request: bytes | _native.Receiver, options: Prepared) -> Steps[Reply[bytes]]:
         """A call that gets one message."""
@@ -99,6 +102,14 @@ def _call(
 ) -> Steps[Reply[bytes]]:
     body, parts = yield channel.call(method, request, options, parent())
     return Reply(body, unpack_response(parts, options, body))
+
+
+def claim_for(into: Mapping[str, Array], options: Prepared) -> _native.Claim:
+    """The caller must release it."""
+    served = current.get()
+    claim = _native.Claim(list(into.values()), None if served is None else served._request.claim)
+    options.claim = claim.id
+    return claim
 
 
 def parent() -> _native.Request | None:

@@ -8,7 +8,7 @@ from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _native, _steps
 from ._binding import Binding, Proxy
-from ._caller import Caller, Producer, parent
+from ._caller import Caller, Producer, claim_for, parent
 from ._errors import RpcError
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
@@ -120,10 +120,15 @@ class Channel(Caller):
     def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
-        if prepared.into:
-            return _steps.run(self._exchange(method, message, prepared))
-        body, parts = native.call(method, message, prepared, parent()).wait()
-        return Reply(body, unpack_response(parts, prepared, body))
+        claim = claim_for(prepared.into, prepared) if prepared.into else None
+        try:
+            if claim is not None and claim.is_waiting:
+                _steps.run(self._wait_for(claim, prepared))
+            body, parts = native.call(method, message, prepared, parent()).wait()
+            return Reply(body, unpack_response(parts, prepared, body))
+        finally:
+            if claim is not None:
+                claim.release()
 
     def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
         producer = Producer()

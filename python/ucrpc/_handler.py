@@ -39,6 +39,12 @@ class Handler:
     offer: Offer = Offer.NEVER
     pieces: Pieces | None = None
     """Set for the twin of a method whose arrays travel in pieces."""
+    _is_direct: bool = dataclasses.field(init=False)
+    """Nothing is awaited before the response, so small calls are spared a second coroutine."""
+
+    def __post_init__(self) -> None:
+        has_steps = self.interceptors or self.destination or self.pieces or self.decode or self.server_streaming
+        object.__setattr__(self, "_is_direct", not (has_steps or self.is_async))
 
     def declaration(self) -> tuple[str, bool, bool]:
         """The method's name on the wire, and whether the client and the server stream there."""
@@ -50,9 +56,14 @@ class Handler:
         cx = Context(request)
         current.set(cx)
         try:
-            response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
-            if self.pieces is not None:
-                await self.pieces.finish(response, cx, runner)
+            if self._is_direct:
+                response = self.function(request.message, cx)
+                if self.encode is not None:
+                    response = self.encode(response, cx)
+            else:
+                response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
+                if self.pieces is not None:
+                    await self.pieces.finish(response, cx, runner)
 
             if cx._sender is None:
                 cx._reply(response, runner.host)
