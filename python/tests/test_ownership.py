@@ -379,7 +379,7 @@ class Relay:
 
 
 @contextlib.contextmanager
-def relayed(transport: str = "tcp") -> Iterator[tuple[Relay, ucrpc.Channel, Any]]:
+def relayed(transport: str = "tcp") -> Iterator[tuple[Relay, Any, Any]]:
     relay = Relay()
     into = dict.fromkeys(["load", "store"], lambda: {"page": relay.own})
     with ucrpc.Server(listen_address(transport), ucrpc.Service.of(relay, "test.Relay", into=into), workers=4) as server:
