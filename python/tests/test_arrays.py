@@ -284,7 +284,9 @@ WRONG = [
 def test_a_wrong_description_fails_one_call(client: ProbeClient, description: str) -> None:
     with pytest.raises(ucrpc.Internal, match="array"):
         client.channel.call("test.Liar/answer", description.encode())
-    request = type("Options", (), dict(timeout=None, key=None, repeatable=None, is_lent=False, targets=[]))()
+    request = type(
+        "Options", (), dict(timeout=None, key=None, repeatable=None, claim=None, is_lent=False, targets=[])
+    )()
     request.metadata = [(b"ucrpc-arrays", description.encode())]
     request.send = [bytes(8)]
     with pytest.raises(ucrpc.InvalidArgument, match="array"):
