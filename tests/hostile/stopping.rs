@@ -34,14 +34,14 @@ fn request(id: i64) -> Vec<u8> {
     MessageBuf::with_capacity(0, 0).into_head(&meta, 0, &Limits::DEFAULT).unwrap().bytes.into()
 }
 
-/// Counts the frames of streams that have data, and those that close one.
+/// Counts the frames of streams that end a message, and those that close a stream.
 fn count_frames(mut bytes: &[u8]) -> [usize; 2] {
     let mut kinds = Vec::new();
     while !bytes.is_empty() {
         let layout = match parse(bytes, &Limits::DEFAULT).unwrap() {
             Step::Prpc(head) => head.layout,
             Step::Strm(head) => {
-                kinds.push(head.meta.kind);
+                kinds.extend(Some(head.meta.kind).filter(|_| head.meta.has_continuation != Some(true)));
                 head.layout
             }
             other => panic!("the connection has ended with {other:?}"),
