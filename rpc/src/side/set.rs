@@ -17,12 +17,12 @@ use ucrpc_transport::__private::{Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
-use self::paced::Paced;
 use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
 use super::growth::Usage;
 use super::idleness::Idleness;
+use super::pacing::{Pacing, Verdict};
 use super::tokens::Tokens;
 use super::traffic::Traffic;
 use crate::alarm::Alarm;
@@ -62,6 +62,14 @@ enum Phase {
 struct Offer {
     side: u64,
     token: Token,
+}
+
+/// The large frames that stay on a main connection over RDMA.
+struct Paced {
+    pacing: Pacing,
+    /// The verdict on the last frame that came from the queue of large frames.
+    last: Verdict,
+    alarm: Alarm,
 }
 
 struct State {

@@ -321,7 +321,7 @@ impl UcxLink {
 
         let at = self.announced.iter().position(|(announced, _)| *announced == token);
         if let Some((_, len)) = at.and_then(|at| self.announced.remove(at)) {
-            on_body_read(core, len);
+            core.on_body_read(len);
         }
     }
 
@@ -556,13 +556,6 @@ impl Backend for UcxLink {
 pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
     let (Some(engine), end) = (io.engine_of(ep), end_of(core)) else { return };
     engine.fail_ops(core.key, &end);
-}
-
-/// Notes that the peer has read or refused a body of `len` bytes, if a card does that.
-fn on_body_read(core: &mut ConnCore, len: u64) {
-    if core.shared.card_reads.get().is_some_and(|reads| reads.on_read(len)) {
-        core.wake_reader();
-    }
 }
 
 fn end_of(core: &ConnCore) -> Error {

@@ -6,20 +6,13 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::__private::{CardReads, card_reads};
 use ucrpc_transport::Frame;
 
-use super::{Sides, State};
+use super::{Paced, Sides, State};
 use crate::alarm::Alarm;
 use crate::side::pacing::{Pacing, Source, Verdict};
 
 /// The reader looks at a window that stays full this long after it is overdue, unless a frame makes it look sooner. The timer takes
 /// the loop away from a caller that has borrowed it, so it should be rare.
 const TIMER_SLACK: Duration = Duration::from_millis(3);
-
-pub(super) struct Paced {
-    pacing: Pacing,
-    /// The verdict on the last frame that came from the queue of large frames.
-    last: Verdict,
-    alarm: Alarm,
-}
 
 impl Paced {
     fn judge(&mut self, reads: &CardReads, frame: &Frame, now: Instant) -> Verdict {

@@ -10,7 +10,6 @@ use crate::{
     link::{
         core::ConnCore,
         io::Io,
-        ucx::on_body_read,
         ucx::workers::{UcxOp, gone},
     },
     memory::{self, Purpose},
@@ -140,7 +139,7 @@ impl Lists {
             result = self.send_part(core, io, &mut sending, &[]);
         }
         if result.is_err() || sending.in_flight == 0 {
-            on_body_read(core, sending.next.total);
+            core.on_body_read(sending.next.total);
             return Some((sending.done, result));
         }
         self.sending.push(sending);
