@@ -175,7 +175,9 @@ mod tests {
 
     /// Runs a load in steps of 1 us. Both connections share one wire, which serves bodies in the order of their sending.
     fn simulate(load: Load, micros: u64) -> Outcome {
-        let (start, mut pacing, mut outcome) = (Instant::now(), Pacing::new(load.port_gbit), Outcome::default());
+        let start = Instant::now();
+        let mut pacing = Pacing::new(load.port_gbit);
+        let mut outcome = Outcome::default();
         let wire_time = Duration::from_nanos(load.len * 8 / u64::from(load.real_gbit));
         let (mut wire_free, mut in_flight) = (start, VecDeque::<(Instant, Verdict)>::new());
         let mut unread = 0;

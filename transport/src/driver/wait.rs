@@ -59,7 +59,7 @@ const SAVED_US: u32 = 20;
 /// with more busy threads than cores, the dispatcher's thread would have them too.
 const MAX_LOSS_US: u32 = 10_000;
 
-/// Whether callers want a loop. In a pause of the [policy](super::idle), they leave it to its thread.
+/// The callers' demand for a loop. While [spinning is paused](super::idle), they leave the loop to its thread.
 #[derive(Debug, Default)]
 pub(super) struct Demand {
     is_wanted: AtomicBool,

@@ -90,7 +90,7 @@ pub(crate) struct Path {
     max_fetches: u32,
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
-    /// Whether the peer's RDMA card reads the bodies.
+    /// True if the peer's RDMA card reads the bodies.
     has_card: bool,
     batch: Batch,
     peer_features: u64,

@@ -85,7 +85,9 @@ fn start(
     registrar: &Arc<dyn Registrar>,
     wake: impl FnOnce() + Send + 'static,
 ) -> Option<Preparation> {
-    let (region, registrar, result) = (region.clone(), registrar.clone(), Arc::new(OnceLock::new()));
+    let region = region.clone();
+    let registrar = registrar.clone();
+    let result = Arc::new(OnceLock::new());
     let awaited = Arc::downgrade(&result);
 
     let job = move || {

@@ -221,7 +221,7 @@ impl UcxLink {
         if self.no_room.len() > 1 { Ok(()) } else { self.retry_quota(core, io) }
     }
 
-    /// Starts a fetch as soon as its target is registered. When all data is there, [`on_fetched`](Self::on_fetched) gets its `op`.
+    /// Starts a fetch as soon as its target is registered. [`on_fetched`](Self::on_fetched) gets its `op` once the body has arrived.
     pub(super) fn start_fetch(&mut self, core: &ConnCore, io: &mut Io, fetch: Fetch) -> Result<()> {
         self.fetches += 1;
         let has_devices = io.worker_of(self.ep).is_some_and(|worker| worker.context().registry().is_some());
