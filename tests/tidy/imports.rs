@@ -101,6 +101,10 @@ impl Imports {
             }
             let (module, file) = self.files.get_key_value(&at)?;
             let follow = |import: &Use| {
+                // The names of another crate would lead back to this file, again and again.
+                if import.name == "*" && !self.files.contains_key(&import.path) {
+                    return None;
+                }
                 let more = if import.name == "*" { &path[index..] } else { &path[index + 1..] };
                 let path = [&import.path[..], more].concat();
                 (depth > 0).then(|| self.resolve(&path, depth - 1)).flatten()
