@@ -30,10 +30,11 @@ const CALLERS: usize = 32;
 const ON_MAIN: &str = "bodies_between_small_calls_pass_no_further_thread";
 const POSTPONED: &str = "handlers_may_postpone_more_bodies_than_the_window_has";
 const GROWING: &str = "a_growing_store_keeps_its_bytes_and_no_dispatcher_faults_them_in";
+const COPIES: &str = "no_dispatcher_faults_in_the_buffers_through_which_it_sends";
 const LIMITED: &str = "a_store_grows_far_beyond_what_it_may_lock";
 
 pub fn trials() -> Vec<Trial> {
-    [ON_MAIN, POSTPONED, GROWING, LIMITED].map(|name| child::trial(format!("bulk/{name}"), &[])).into()
+    [ON_MAIN, POSTPONED, GROWING, COPIES, LIMITED].map(|name| child::trial(format!("bulk/{name}"), &[])).into()
 }
 
 pub async fn run(name: &str) {
@@ -41,6 +42,7 @@ pub async fn run(name: &str) {
         ON_MAIN => stay_on_main().await,
         POSTPONED => postpone().await,
         GROWING => grow().await,
+        COPIES => send_copies().await,
         LIMITED => grow_within_a_limit().await,
         "serve" => serve().await,
         _ => panic!("there is no case {name}"),
@@ -148,7 +150,7 @@ fn sleeps_on_the_side() -> u64 {
     })
 }
 
-/// The page faults of a server's dispatchers.
+/// The page faults of a process's dispatchers.
 fn faults_of_dispatchers(process: u32) -> u64 {
     let is_dispatcher = |name: &str| name.starts_with("ucrpc") && name.ends_with(|last: char| last.is_ascii_digit());
     sum_of_threads(process, is_dispatcher, "stat", |stat| stat.rsplit_once(')')?.1.split_whitespace().nth(7))
@@ -190,15 +192,21 @@ async fn postpone() {
     open_side_connection(&mut server, &client).await;
 
     for _ in 0..3 {
-        let call = |caller| {
-            let (client, body) = (client.clone(), in_region.slice(caller..caller + LEN));
-            async move {
-                let response = client.echo(request("wait")).attachment(body.clone()).await.expect("a call");
-                assert!(*response.attachment() == body, "the body of caller {caller} has changed");
-            }
-        };
-        (0..CALLERS).map(call).collect::<JoinSet<_>>().join_all().await;
+        echo_all_at_once(&client, &in_region, LEN).await;
     }
+}
+
+/// Lets each caller send `len` other bytes of the `source` to a handler that waits for all of them.
+async fn echo_all_at_once(client: &EchoClient, source: &Bytes, len: usize) {
+    let call = |caller| {
+        let client = client.clone();
+        let body = source.slice(caller..caller + len);
+        async move {
+            let response = client.echo(request("wait")).attachment(body.clone()).await.expect("a call");
+            assert!(*response.attachment() == body, "the body of caller {caller} has changed");
+        }
+    };
+    (0..CALLERS).map(call).collect::<JoinSet<_>>().join_all().await;
 }
 
 /// Puts and gets values of drawn lengths and shapes. Some callers give up, and each checks all values that it has put.
@@ -251,6 +259,22 @@ async fn grow() {
     }
     let (faults, pages) = (faults_of_dispatchers(server.pid()) - before, KEPT_MIB * MIB / rustix::param::page_size());
     assert!(before > 0 && faults < pages as u64 / 16, "dispatchers have faulted in {faults} of {pages} pages");
+}
+
+/// No body is fetched before all have been announced, so each needs a buffer of its own.
+async fn send_copies() {
+    const LEN: usize = 448 * KIB;
+
+    let (mut server, client) = start(&[("ON_DEMAND", "1")]).await;
+    let [_, on_heap] = sources(LEN + CALLERS).await;
+    open_side_connection(&mut server, &client).await;
+
+    let before = faults_of_dispatchers(std::process::id());
+    echo_all_at_once(&client, &on_heap, LEN).await;
+
+    let faults = faults_of_dispatchers(std::process::id()) - before;
+    let pages = CALLERS * LEN / rustix::param::page_size();
+    assert!(before > 0 && faults < pages as u64 / 8, "dispatchers have faulted in {faults} of {pages} pages");
 }
 
 async fn grow_within_a_limit() {

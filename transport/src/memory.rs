@@ -13,7 +13,7 @@
 //!
 //! - `region` maps large regions and cuts runs of pages from them. Free pages go back to the system.
 //! - `registration` registers a region with an RDMA device once, and unpins it when transfers no longer use it.
-//! - `prepare` does that on other threads for the regions that receive, and ahead of a store that grows.
+//! - `prepare` does that on other threads than the dispatchers, and ahead of a store that grows.
 //! - `cache` keeps freed runs by size class, because a fresh page costs a fault, which takes longer than receiving into it.
 //! - `reclaim` is the thread that returns what has not been used for a while.
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.

@@ -24,8 +24,10 @@ mod cm;
 mod conf;
 mod context;
 mod copying;
+mod deferred;
 mod endpoint;
 mod event;
+mod fetch;
 mod fifo_health;
 mod gids;
 #[cfg(test)]
@@ -39,6 +41,7 @@ mod neighbours;
 mod op;
 mod ports;
 mod queues;
+mod readable;
 mod registry;
 mod resolve;
 mod settings;

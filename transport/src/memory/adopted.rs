@@ -96,6 +96,16 @@ pub(crate) enum Found {
     Outside,
 }
 
+/// The registration of the adopted region that has `bytes`, if this registrar has made one.
+pub(crate) fn registration(bytes: &[u8], registrar: &impl Registrar) -> Option<Handle> {
+    let region = Region::of(bytes).filter(|_| !bytes.is_empty())?;
+    let mut adoption = region.adoption.as_ref()?.lock();
+    if adoption.has_ended {
+        return None;
+    }
+    adoption.attempt_of(registrar.id())?.handle.clone()
+}
+
 /// Looks for the region that has `bytes`, and has it registered for later transfers if it is an adopted one.
 pub(crate) fn find(bytes: &[u8], registrar: impl Registrar + 'static) -> Found {
     let Some(region) = Region::of(bytes) else { return Found::Outside };

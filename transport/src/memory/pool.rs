@@ -217,15 +217,36 @@ impl Pool {
     /// The device registration of `bytes`, if they were frozen from a buffer of any pool and its region is registered. A
     /// transfer must hold the value until its end.
     pub(crate) fn registration_of(&self, bytes: &[u8]) -> Option<Handle> {
-        let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
+        let region = region_of(bytes)?;
         registration::handle(&region, &**self.registrar()?, Use::of_kept(bytes, &region))
     }
 
     /// Does the same for a part of a buffer that is about to receive.
     pub(crate) fn registration_for_receiving(&self, bytes: &[u8]) -> Option<Handle> {
-        let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
+        let region = region_of(bytes)?;
         registration::handle(&region, &**self.registrar()?, Use::Buffer)
     }
+
+    /// Returns true if [`registration_of`](Self::registration_of) would have to register the region of `bytes` first.
+    pub(crate) fn would_register(&self, bytes: &[u8]) -> bool {
+        let is_due = |region: Arc<Region>| registration::is_due(&region, Use::of_kept(bytes, &region));
+        self.registrar().is_some() && region_of(bytes).is_some_and(is_due)
+    }
+
+    /// Has another thread do that, which then calls the function that `waker` makes.
+    pub(crate) fn prepare_to_send<W: FnOnce() + Send + 'static>(
+        &self,
+        bytes: &[u8],
+        waker: impl FnOnce() -> W,
+    ) -> Option<Preparation> {
+        let region = region_of(bytes)?;
+        prepare::begin_to_send(&region, self.registrar()?, Use::of_kept(bytes, &region), waker)
+    }
+}
+
+/// The region of `bytes`, if they are memory of a pool.
+fn region_of(bytes: &[u8]) -> Option<Arc<Region>> {
+    Region::of(bytes).filter(|region| region.adoption.is_none())
 }
 
 impl fmt::Debug for Pool {
@@ -321,6 +342,14 @@ impl PoolBuf {
     /// the function that `waker` makes.
     pub(crate) fn prepare<W: FnOnce() + Send + 'static>(&self, waker: impl FnOnce() -> W) -> Option<Preparation> {
         prepare::begin(self.0.run().region(), self.0.pool.registrar()?, waker)
+    }
+
+    /// Does the same before a card reads this buffer.
+    pub(crate) fn prepare_to_send<W: FnOnce() + Send + 'static>(
+        &self,
+        waker: impl FnOnce() -> W,
+    ) -> Option<Preparation> {
+        prepare::begin_to_send(self.0.run().region(), self.0.pool.registrar()?, Use::Buffer, waker)
     }
 
     /// The device registration of this buffer's region. `None` if no device needs one, or the region cannot be pinned.

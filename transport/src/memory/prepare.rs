@@ -1,4 +1,4 @@
-//! Faults in and registers the regions that RDMA cards receive into, on threads of their own.
+//! Faults in and registers the regions that RDMA cards use, on threads of their own.
 //!
 //! That takes about 2 ms for 8 MiB, for which all connections of a dispatcher would wait. So only the body that needs the region
 //! waits. A store that keeps what it receives fills region after region, and gets the next ones prepared before it needs them. Spare
@@ -66,51 +66,77 @@ impl Preparation {
     }
 }
 
-/// Prepares a region for a body, and then calls the function that `waker` makes. Returns `None` if the body need not wait. That
+/// Prepares a region to receive a body, and then calls the function that `waker` makes. Returns `None` if the body need not wait. That
 /// includes the case that there is no thread to be had, in which its fetch registers the region.
 pub(super) fn begin<W: FnOnce() + Send + 'static>(
     region: &Arc<Region>,
     registrar: &Arc<dyn Registrar>,
     waker: impl FnOnce() -> W,
 ) -> Option<Preparation> {
-    let preparation = registration::is_due(region).then(|| start(region, registrar, waker())).flatten();
+    let job = Job { purpose: Use::Buffer, faults_in: true };
+    let preparation = start(region, registrar, job, waker);
     if region.begins_to_fill() && STATE.get().growth.lock().on_region(registration::now()) {
         add_spares(registrar);
     }
     preparation
 }
 
-fn start(
+/// Does the same for a region that a card will read.
+pub(super) fn begin_to_send<W: FnOnce() + Send + 'static>(
     region: &Arc<Region>,
     registrar: &Arc<dyn Registrar>,
-    wake: impl FnOnce() + Send + 'static,
+    purpose: Use,
+    waker: impl FnOnce() -> W,
 ) -> Option<Preparation> {
+    // If the budget refuses the buffer for a long copy, nobody needs its pages.
+    let faults_in = region.memory().len() < 2 * REGION;
+    start(region, registrar, Job { purpose, faults_in }, waker)
+}
+
+#[derive(Clone, Copy)]
+struct Job {
+    purpose: Use,
+    /// The registration would fault the pages in too, but under locks that dispatchers and forks need.
+    faults_in: bool,
+}
+
+#[inline]
+fn start<W: FnOnce() + Send + 'static>(
+    region: &Arc<Region>,
+    registrar: &Arc<dyn Registrar>,
+    job: Job,
+    waker: impl FnOnce() -> W,
+) -> Option<Preparation> {
+    if !registration::is_due(region, job.purpose) {
+        return None;
+    }
+
+    let wake = waker();
     let region = region.clone();
     let registrar = registrar.clone();
     let result = Arc::new(OnceLock::new());
     let awaited = Arc::downgrade(&result);
 
-    let job = move || {
+    let work = move || {
         if awaited.strong_count() == 0 {
             return;
         }
-        let handle = register(&region, &*registrar);
+        let handle = register(&region, &*registrar, job);
         if let Some(result) = awaited.upgrade() {
             _ = result.set(handle);
             wake();
         }
     };
-    spawn(job).then_some(Preparation(result))
+    spawn(work).then_some(Preparation(result))
 }
 
-fn register(region: &Arc<Region>, registrar: &dyn Registrar) -> Option<Handle> {
-    // The registration would fault the pages in too, but under locks that dispatchers and forks need.
-    let is_due = registration::is_due(region);
-    if is_due {
+fn register(region: &Arc<Region>, registrar: &dyn Registrar, job: Job) -> Option<Handle> {
+    let is_due = registration::is_due(region, job.purpose);
+    if is_due && job.faults_in {
         region.fault_in();
     }
 
-    let handle = reclaim::unless_exiting(|| registration::handle(region, registrar, Use::Buffer)).flatten();
+    let handle = reclaim::unless_exiting(|| registration::handle(region, registrar, job.purpose)).flatten();
     if is_due && handle.is_none() {
         drop(region.take_free_runs());
     }

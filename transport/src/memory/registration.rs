@@ -70,13 +70,13 @@ pub(super) fn now() -> u64 {
     TICKS.load(Ordering::Relaxed)
 }
 
-/// Returns true if [`handle`] would register the region for a buffer, or wait for another thread that does.
-pub(super) fn is_due(region: &Region) -> bool {
+/// Returns true if [`handle`] would register the region, or wait for another thread that does.
+pub(super) fn is_due(region: &Region, purpose: Use) -> bool {
     if region.is_being_pinned.load(Ordering::Relaxed) {
         return true;
     }
     let pinning = region.pinning.lock();
-    pinning.handle.is_none() && pinning.asked != Some(now())
+    pinning.handle.is_none() && pinning.asked.is_none_or(|asked| asked != now() && purpose != Use::PartOfKept)
 }
 
 /// The region's registration, which is made if necessary. The transfer must hold it until its end.

@@ -1,4 +1,4 @@
-//! Active messages: sending them, and fetching payloads that a peer has announced.
+//! Sends active messages, and turns the ends of operations into events.
 
 use std::{
     ffi::c_void,
@@ -11,23 +11,17 @@ use ucx_sys::{self as sys, ucs_status_t};
 
 use super::{
     callback,
-    copying::Span,
+    deferred::{Data, Message},
     endpoint::Target,
     event::Event,
     ids::EndpointId,
-    lent::Rendezvous,
     mapping::Access,
     op::{Hold, Mode, Op, Payload, Sent},
-    registry::{Registry, Route},
+    readable::{Devices, Readable, Wait},
     status,
-    window::Window,
     worker::{AM_ID, Item, Worker},
 };
-use crate::{
-    buffer::RecvBuf,
-    error::{Error, ErrorKind},
-    memory::{Pool, Purpose},
-};
+use crate::error::{Error, ErrorKind};
 
 /// With RDMA devices, UCX packs a longer payload from where it is, bytes. For a shorter one, that costs more than a second copy.
 const JOINED_UP_TO: usize = 2 << 10;
@@ -48,6 +42,10 @@ impl Worker {
         parts: [&[u8]; 2],
         token: u64,
     ) -> Result<Sent, Error> {
+        if self.deferred.has(ep) {
+            return self.defer(ep, header, Data::Copied(parts.concat()), token);
+        }
+
         let (target, op) = self.begin(ep, header, token)?;
         // SAFETY: the operation is unused until UCX gets it.
         let ours = unsafe { &mut *op.as_ptr() };
@@ -105,14 +103,39 @@ impl Worker {
         mode: Mode,
         token: u64,
     ) -> Result<Sent, Error> {
-        let (target, op) = self.begin(ep, header, token)?;
+        self.send_after(None, ep, header, payload, mode, token)
+    }
+
+    /// Does the same for a send that may have `waited` for its memory already.
+    fn send_after(
+        &mut self,
+        waited: Option<Wait>,
+        ep: EndpointId,
+        header: &[u8],
+        payload: Payload,
+        mode: Mode,
+        token: u64,
+    ) -> Result<Sent, Error> {
+        if self.deferred.has(ep) {
+            return self.defer(ep, header, Data::Owned(payload, mode, waited), token);
+        }
+        self.check(ep, header)?;
+
         let (access, payload) = match self.core().context.registry() {
             Some(registry) if mode == Mode::Rendezvous || registry.needs.for_eager => {
-                self.readable(registry, payload, mode)
+                let devices = Devices { registry, pool: self.pool.as_ref(), returns: &self.core().returns };
+                match devices.make_readable(payload, mode, waited) {
+                    Readable::Now(access, payload) => (access, payload),
+                    Readable::Later(wait, payload) => {
+                        return self.defer(ep, header, Data::Owned(payload, mode, Some(wait)), token);
+                    }
+                }
             }
             None if mode == Mode::Rendezvous => (self.context().access_without_devices(payload.as_slice()), payload),
             _ => (Access::Plain, payload),
         };
+
+        let (target, op) = self.begin(ep, header, token)?;
         // SAFETY: the operation has just begun with this header.
         unsafe { self.submit_owned(&target, op, header.len(), access, payload, mode) }
     }
@@ -128,6 +151,10 @@ impl Worker {
         pieces: Vec<Bytes>,
         token: u64,
     ) -> Result<Sent, Error> {
+        if self.deferred.has(ep) {
+            return self.defer(ep, header, Data::Pieces(pieces), token);
+        }
+
         let (target, op) = self.begin(ep, header, token)?;
         let len = pieces.iter().map(Bytes::len).sum();
 
@@ -158,7 +185,7 @@ impl Worker {
         unsafe { self.submit_owned(&target, op, header.len(), access, payload, Mode::Rendezvous) }
     }
 
-    fn access_for_probe(&self, bytes: &[u8]) -> Access {
+    pub(super) fn access_for_probe(&self, bytes: &[u8]) -> Access {
         let context = self.context();
         context.registry().map_or_else(|| context.access_without_devices(bytes), |registry| registry.for_probe(bytes))
     }
@@ -184,34 +211,61 @@ impl Worker {
         unsafe { self.submit(target, op, header_len, data, memory.len(), mode) }
     }
 
-    /// Makes a payload readable for the RDMA devices, in the cheapest way that is possible now.
-    fn readable(&self, registry: &'static Registry, payload: Payload, mode: Mode) -> (Access, Payload) {
-        let region = match &payload {
-            Payload::Pool(buf) => buf.registration(),
-            Payload::Bytes(bytes) => self.pool.as_ref().and_then(|pool| pool.registration_of(bytes)),
-        };
-        let pool = self.pool.as_ref().filter(|_| mode == Mode::Rendezvous);
+    /// Returns true if sending `bytes` by rendezvous will probably take neither a copy nor a registration of their own.
+    pub(crate) fn sends_in_place(&self, bytes: &[u8]) -> bool {
+        let Some(registry) = self.context().registry() else { return true };
+        if self.pool.as_ref().is_some_and(|pool| pool.would_register(bytes)) {
+            return true;
+        }
 
-        let Route { access, staging } = registry.route(payload.as_slice(), region, pool);
-        let Some(mut buf) = staging else { return (access, payload) };
-        buf.copy_from_slice(payload.as_slice());
-        (access, Payload::Pool(buf))
+        let region = self.pool.as_ref().and_then(|pool| pool.registration_of(bytes));
+        registry.registered(bytes, region).is_some()
     }
 
-    /// Returns true if sending `bytes` by rendezvous takes neither a copy nor a registration of their own.
-    pub(crate) fn sends_in_place(&self, bytes: &[u8]) -> bool {
-        let region = || self.pool.as_ref()?.registration_of(bytes);
-        self.core().context.registry().is_none_or(|registry| registry.registered(bytes, region()).is_some())
+    /// Keeps a send until [`resume`](Self::resume) is called for its endpoint.
+    #[cold]
+    fn defer(&mut self, ep: EndpointId, header: &[u8], data: Data, token: u64) -> Result<Sent, Error> {
+        self.check(ep, header)?;
+        self.deferred.push(ep, Message { header: header.to_vec(), data, token });
+
+        let sends = &self.core().sends;
+        sends.set(sends.get() + 1);
+        Ok(Sent::Pending)
+    }
+
+    /// Starts the deferred sends of an endpoint in their order. If one has to wait again, those behind it are deferred again too.
+    #[cold]
+    pub(super) fn resume(&mut self, ep: EndpointId) {
+        for Message { header, data, token } in self.deferred.take(ep) {
+            let sent = match data {
+                Data::Copied(bytes) => self.send_copy(ep, &header, [&bytes, &[]], token),
+                Data::Pieces(pieces) => self.send_pieces(ep, &header, pieces, token),
+                Data::Owned(payload, mode, waited) => self.send_after(waited, ep, &header, payload, mode, token),
+            };
+
+            let core = self.core();
+            match sent {
+                // It has been counted a second time.
+                Ok(Sent::Pending) => core.sends.set(core.sends.get() - 1),
+                ended => core.push(Item::Resumed { token, result: ended.map(drop) }),
+            }
+        }
+    }
+
+    /// Checks that the endpoint can take a message with this header.
+    #[inline]
+    fn check(&self, ep: EndpointId, header: &[u8]) -> Result<Target, Error> {
+        let target = self.core().endpoints.borrow().target(ep)?;
+        if header.len() > self.max_header() {
+            return Err(header_too_long(self.max_header()));
+        }
+        Ok(target)
     }
 
     #[inline]
     fn begin(&mut self, ep: EndpointId, header: &[u8], token: u64) -> Result<(Target, NonNull<Op>), Error> {
-        let core = self.core();
-        let target = core.endpoints.borrow().target(ep)?;
-        if header.len() > self.max_header() {
-            return Err(header_too_long(self.max_header()));
-        }
-        let op = core.ops.borrow_mut().take(self.core_ptr());
+        let target = self.check(ep, header)?;
+        let op = self.core().ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
         let free = unsafe { &mut *op.as_ptr() };
         free.token = token;
@@ -272,149 +326,8 @@ impl Worker {
     }
 
     #[cold]
-    fn refused(&self, doing: &str, request: sys::ucs_status_ptr_t) -> Error {
+    pub(super) fn refused(&self, doing: &str, request: sys::ucs_status_ptr_t) -> Error {
         status::error(self.core().ucx, doing, sys::UCS_PTR_STATUS(request))
-    }
-
-    /// Fetches an announced payload into the beginning of `buf`. The end is always reported by an event.
-    ///
-    /// # Errors
-    /// All errors return the target. [`ErrorKind::Limit`] if it is shorter than the payload, [`ErrorKind::Invalid`] if
-    /// the payload was announced to another worker (both refuse the payload), or an error that UCX reports.
-    #[allow(clippy::result_large_err)]
-    pub(crate) fn fetch(&mut self, rndv: Rendezvous, mut buf: RecvBuf, token: u64) -> Result<(), (Error, RecvBuf)> {
-        if !rndv.is_of(&self.core().returns) {
-            return Err((Error::new(ErrorKind::Invalid, "the payload was announced to another ucx worker"), buf));
-        }
-        let len = rndv.len();
-        if buf.len() < len {
-            return Err((Error::new(ErrorKind::Limit, format!("{len} bytes do not fit into {}", buf.len())), buf));
-        }
-
-        let Route { access, mut staging } = self.writable(&buf, len, self.pool.as_ref());
-        let memory = &raw mut staging.as_deref_mut().unwrap_or(buf.as_mut_slice())[..len];
-        // SAFETY: moving the buffers does not move their bytes.
-        match unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf, staging), token) } {
-            Err((error, Hold::Target(_, buf, _))) => Err((error, buf)),
-            Err(_) => unreachable!("it was just put there"),
-            Ok(()) => Ok(()),
-        }
-    }
-
-    /// Fetches the payload of a handshake's probe into a buffer of its length. The end is always reported by an event.
-    ///
-    /// # Errors
-    /// As for [`fetch_window`](Self::fetch_window).
-    pub(crate) fn fetch_probe(&mut self, rndv: Rendezvous, mut buf: RecvBuf, token: u64) -> Result<(), Error> {
-        if !rndv.is_of(&self.core().returns) || buf.len() != rndv.len() {
-            return Err(Error::new(ErrorKind::Invalid, "the payload does not belong to this worker and this buffer"));
-        }
-
-        let access = self.access_for_probe(&buf);
-        let memory = ptr::from_mut(buf.as_mut_slice());
-        // SAFETY: both conditions were checked, and moving the buffer does not move its bytes.
-        let started =
-            unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf, None), token) };
-        started.map_err(|(error, _)| error)
-    }
-
-    /// Fetches an announced payload into a window of its length. The end is always reported by an event.
-    ///
-    /// Returns true if the payload takes a copy, because the window is not one piece of registered memory. Registering the many
-    /// buffers of a list would cost more.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Invalid`] if the payload has another length or was announced to another worker, or an error that UCX reports.
-    pub(crate) fn fetch_window(&mut self, rndv: Rendezvous, mut window: Window, token: u64) -> Result<bool, Error> {
-        let (len, registry) = (rndv.len(), self.core().context.registry());
-        if !rndv.is_of(&self.core().returns) || window.len() != len {
-            return Err(Error::new(ErrorKind::Invalid, "the payload does not belong to this worker and this window"));
-        }
-        let direct = window.contiguous().and_then(|memory| {
-            let region = || self.pool.as_ref()?.registration_for_receiving(memory);
-            let access = match registry {
-                Some(registry) => registry.registered(memory, region())?,
-                None => self.context().access_without_devices(memory),
-            };
-            Some((access, ptr::from_mut(memory)))
-        });
-        let mut staged = None;
-        let (access, memory) = direct.unwrap_or_else(|| {
-            // Above the quota, the heap serves. The window bounds the length.
-            let pooled = self.pool.as_ref().and_then(|pool| pool.get(len, Purpose::Send).ok());
-            let buf = staged.insert(pooled.map_or_else(|| vec![0; len].into(), RecvBuf::Pool));
-            (self.writable(buf, len, None).access, &raw mut buf.as_mut_slice()[..len])
-        });
-        let is_staged = staged.is_some();
-        // SAFETY: the memory is the window's or the buffer's, and moving those does not move their bytes.
-        let started =
-            unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Window(access, window, staged), token) };
-        started.map(|()| is_staged).map_err(|(error, _)| error)
-    }
-
-    /// Decides how UCX gets at the first `len` bytes of a buffer. The route has a staging buffer only if there is a `pool`.
-    fn writable(&self, buf: &RecvBuf, len: usize, pool: Option<&Pool>) -> Route {
-        let memory = &buf[..len];
-        match (self.context().registry(), buf) {
-            (None, _) => self.context().access_without_devices(memory).into(),
-            (Some(registry), RecvBuf::Pool(buf)) => registry.route(memory, buf.registration(), None),
-            (Some(registry), _) => registry.route(memory, None, pool),
-        }
-    }
-
-    /// # Safety
-    /// `rndv` is of this worker. `memory` has its length, and belongs to the value that `hold` makes.
-    #[allow(clippy::result_large_err)]
-    unsafe fn start_fetch(
-        &self,
-        rndv: Rendezvous,
-        memory: Span,
-        access: Access,
-        hold: impl FnOnce(Access) -> Hold,
-        token: u64,
-    ) -> Result<(), (Error, Hold)> {
-        let (core, len) = (self.core(), memory.len());
-        let access = match core.context.registry() {
-            Some(registry) => registry.for_target(memory, access),
-            None => access,
-        };
-        let op = core.ops.borrow_mut().take(self.core_ptr());
-        // SAFETY: nobody else has a pointer to a free operation.
-        let ours = unsafe { &mut *op.as_ptr() };
-        ours.token = token;
-        let data = ours.describe(memory, &access);
-        ours.hold = hold(access);
-        if len == 0 {
-            // UCX 1.13 leaks the descriptor of an empty payload that is fetched. Releasing it completes the sender,
-            // too.
-            drop(rndv);
-            core.fetches.set(core.fetches.get() + 1);
-            core.push(Item::Ended { op, status: ucs_status_t::UCS_OK });
-            return Ok(());
-        }
-        ours.param.flags = 0;
-        ours.param.cb.recv_am = Some(callback::fetched);
-        let (desc, param) = (rndv.into_desc(), &raw const ours.param);
-        core.announced.set(core.announced.get() - 1);
-        // SAFETY: an unused descriptor of this worker; exactly the announced length, which UCX asserts, of memory
-        // that the operation keeps. Nothing is borrowed.
-        let request = unsafe { core.ucx.ucp_am_recv_data_nbx(core.handle, desc.0.as_ptr().cast(), data, len, param) };
-        if sys::UCS_PTR_IS_ERR(request) {
-            // SAFETY: the fetch was not started, so UCX does not know the operation. The descriptor is lost: UCX has
-            // marked it as used.
-            return Err((self.refused("fetching", request), unsafe { self.recycle(op) }));
-        }
-        core.fetches.set(core.fetches.get() + 1);
-        if request.is_null() {
-            core.push(Item::Ended { op, status: ucs_status_t::UCS_OK });
-        }
-        Ok(())
-    }
-
-    /// Refuses an announced payload. The sender's operation completes as if the payload had been fetched.
-    pub(crate) fn refuse(&mut self, rndv: Rendezvous) {
-        drop(rndv);
-        self.take_back();
     }
 
     /// Makes the event for an operation that UCX has completed.

@@ -327,18 +327,21 @@ impl Worker {
     /// does not know the peer's endpoint over UD. A peer that has stopped can delay it without limit. Until then, the
     /// endpoint counts in `Counters::endpoints`. [`Worker::reset_sockets`] ends the wait.
     pub(crate) fn close(&mut self, id: EndpointId) {
-        let core = self.core();
         let place = {
-            let mut table = core.endpoints.borrow_mut();
+            let mut table = self.core().endpoints.borrow_mut();
             let Some(place) = table.slot(id).map(NonNull::from) else { return };
             // SAFETY: slots live as long as the core.
             table.retire(unsafe { place.as_ref() });
             place
         };
+        // The id is stale now, so its deferred sends fail.
+        self.resume(id);
+
         self.introduce(place);
         if self.is_quiet(place) {
             return self.close_now(place);
         }
+        let core = self.core();
         let mut table = core.endpoints.borrow_mut();
         table.closing.push(place);
         core.closing.set(table.closing.len());

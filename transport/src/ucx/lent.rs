@@ -30,6 +30,8 @@ pub(super) enum Return {
     Announced(Desc),
     /// A connection request that nobody accepted, by its number.
     Request(u64),
+    /// A region that a deferred send waits for has been registered, or cannot be.
+    Prepared,
 }
 
 /// The queue that a worker shares with everything it has lent out.
@@ -71,6 +73,11 @@ impl Returns {
             // SAFETY: the worker lives while the lock is held and the option is filled.
             unsafe { signal.ucx.ucp_worker_signal(signal.worker) };
         }
+    }
+
+    /// Lets the worker go on with its deferred sends.
+    pub(super) fn post_prepared(&self) {
+        self.push_urgent(Return::Prepared);
     }
 
     /// Lets the worker reject a connection request at its next progress.

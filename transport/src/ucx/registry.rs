@@ -56,6 +56,21 @@ impl From<Access> for Route {
     }
 }
 
+/// Whether a transfer needs a copy.
+pub(super) enum Plan {
+    InPlace(Access),
+    Copy(Fallback),
+}
+
+/// What a transfer does if there is no registered buffer to copy it through.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fallback {
+    /// It registers its own memory, if that is possible.
+    Register,
+    /// It travels in UCX's fragments, which cost a copy on each side.
+    Fragments,
+}
+
 /// The registrations of a context that has RDMA devices.
 pub(crate) struct Registry {
     mapper: Mapper,
@@ -88,28 +103,54 @@ impl Registry {
     /// Chooses the cheapest way for `bytes` that is possible now. `region` is the registration of their region, if they are pool
     /// memory. `pool` has the buffers for copies.
     pub(super) fn route(&'static self, bytes: &[u8], region: Option<Handle>, pool: Option<&Pool>) -> Route {
+        match self.plan(bytes, region) {
+            Plan::InPlace(access) => access.into(),
+            Plan::Copy(fallback) => self.copy(bytes, pool.and_then(|pool| pool.get_for_staging(bytes.len())), fallback),
+        }
+    }
+
+    /// The first half of [`route`](Self::route), which needs no buffer.
+    pub(super) fn plan(&'static self, bytes: &[u8], region: Option<Handle>) -> Plan {
         if bytes.is_empty() {
-            return self.mapper.copying().into();
+            return Plan::InPlace(self.mapper.copying());
         }
 
-        let may_register = match region.map_or_else(|| adopted::find(bytes, self), Found::Registered) {
-            Found::Registered(region) => match self.in_region(region) {
-                Some(access) => return access.into(),
-                None => true,
-            },
-            Found::Unregistered => false,
-            Found::Outside => true,
-        };
+        match region.map_or_else(|| adopted::find(bytes, self), Found::Registered) {
+            Found::Registered(region) => {
+                if let Some(access) = self.in_region(region) {
+                    return Plan::InPlace(access);
+                }
+            }
+            Found::Unregistered => return Plan::Copy(Fallback::Fragments),
+            Found::Outside => {}
+        }
 
-        let single = || if may_register { self.single(bytes) } else { None };
-        let staged = || self.staged(pool?, bytes.len());
-        let route = if bytes.len() > COPIED_UP_TO { single().or_else(staged) } else { staged().or_else(single) };
+        if bytes.len() <= COPIED_UP_TO {
+            return Plan::Copy(Fallback::Register);
+        }
+        self.single(bytes).map_or(Plan::Copy(Fallback::Fragments), Plan::InPlace)
+    }
 
-        // UCX's fragments come last, because they cost a copy on each side.
-        route.unwrap_or_else(|| {
+    /// The second half: the way through the `staging` buffer, if there is one and it can be registered.
+    pub(super) fn copy(&'static self, bytes: &[u8], staging: Option<PoolBuf>, fallback: Fallback) -> Route {
+        if let Some(access) = staging.as_ref().and_then(|buf| self.in_region(buf.registration()?)) {
             memory::counters().fallback_copies.add_shared(1);
-            self.mapper.copying().into()
-        })
+            return Route { access, staging };
+        }
+
+        if fallback == Fallback::Register {
+            if let Some(access) = self.single(bytes) {
+                return access.into();
+            }
+        }
+        memory::counters().fallback_copies.add_shared(1);
+        self.mapper.copying().into()
+    }
+
+    /// The access to `bytes`, if they lie in a `MemoryRegion` that this context has registered.
+    #[inline]
+    pub(super) fn in_adopted_region(&'static self, bytes: &[u8]) -> Option<Access> {
+        self.in_region(adopted::registration(bytes, &self)?)
     }
 
     /// Like [`route`](Self::route), but only for memory of a registered region.
@@ -145,11 +186,11 @@ impl Registry {
     }
 
     /// Registers memory for one operation, if that is possible.
-    fn single(&'static self, bytes: &[u8]) -> Option<Route> {
+    fn single(&'static self, bytes: &[u8]) -> Option<Access> {
         if self.is_paused() || !is_writable(bytes) {
             return None;
         }
-        Some(Access::Single(self.map(bytes.into(), Use::Application)?).into())
+        Some(Access::Single(self.map(bytes.into(), Use::Application)?))
     }
 
     /// Registers the buffer of a handshake's probe for one operation. Its whole region would take a share of the budget that a process
@@ -195,14 +236,6 @@ impl Registry {
     fn pinned_by(&self, memory: *const [u8]) -> u64 {
         let page = rustix::param::page_size();
         (memory.addr() % page + memory.len()).next_multiple_of(page) as u64 * self.needs.pins
-    }
-
-    /// Takes a registered buffer to copy `len` bytes through, if there is one.
-    fn staged(&'static self, pool: &Pool, len: usize) -> Option<Route> {
-        let buf = pool.get_for_staging(len)?;
-        let access = self.in_region(buf.registration()?)?;
-        memory::counters().fallback_copies.add_shared(1);
-        Some(Route { access, staging: Some(buf) })
     }
 
     fn is_paused(&self) -> bool {

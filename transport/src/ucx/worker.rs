@@ -24,6 +24,7 @@ use super::{
     capacity::OpenPorts,
     cm::Listeners,
     context::Context,
+    deferred::Deferred,
     endpoint::Table,
     event::{Event, SmallHeader},
     ids::{EndpointId, WorkerId},
@@ -96,6 +97,7 @@ pub(super) enum Item {
     Message { header: SmallHeader, data: Bytes, from: Option<EndpointId> },
     Announced { header: SmallHeader, rndv: Rendezvous, from: Option<EndpointId> },
     Ended { op: NonNull<Op>, status: ucs_status_t },
+    Resumed { token: u64, result: Result<(), Error> },
     Failed { ep: EndpointId, status: ucs_status_t },
     Request(u64),
 }
@@ -142,6 +144,7 @@ pub(crate) struct Worker {
     pub(super) checker: Checker,
     /// Has the buffers for payloads that an RDMA device can't read where they are.
     pub(super) pool: Option<Pool>,
+    pub(super) deferred: Deferred,
     event_fd: RawFd,
     ended: bool,
     /// Whether to ignore endpoints that wait to be closed.
@@ -198,6 +201,7 @@ impl Worker {
             max_header: 0,
             checker: Checker::default(),
             pool: None,
+            deferred: Deferred::default(),
             event_fd: -1,
             ended: false,
             deaf: false,
@@ -376,6 +380,10 @@ impl Worker {
                 Item::Message { header, data, from } => Event::Message { header, data, from },
                 Item::Announced { header, rndv, from } => Event::Announced { header, rndv, from },
                 Item::Ended { op, status } => self.finish(op, status),
+                Item::Resumed { token, result } => {
+                    core.sends.set(core.sends.get() - 1);
+                    Event::SendDone { token, result }
+                }
                 Item::Failed { ep, status } => {
                     Event::EndpointFailed { ep, error: status::error(core.ucx, "the connection broke", status) }
                 }
@@ -391,8 +399,8 @@ impl Worker {
     #[cold]
     pub(super) fn take_back(&mut self) -> u32 {
         let mut count = 0;
-        let core = self.core();
-        while let Some(item) = core.returns.pop() {
+        while let Some(item) = self.core().returns.pop() {
+            let core = self.core();
             // Returned memory does not count as work: nobody waits for it, and nobody was woken for it.
             count += u32::from(!matches!(item, Return::Eager(_) | Return::Forked(_)));
             let (desc, counter) = match item {
@@ -405,6 +413,10 @@ impl Worker {
                 Return::Announced(desc) => (desc, &core.announced),
                 Return::Request(number) => {
                     self.reject_number(number);
+                    continue;
+                }
+                Return::Prepared => {
+                    self.deferred.ready().into_iter().for_each(|ep| self.resume(ep));
                     continue;
                 }
             };
