@@ -4,6 +4,7 @@
 mod batch;
 pub(crate) mod incoming;
 mod lists;
+mod outgoing;
 pub(crate) mod pairing;
 mod parts;
 mod small;
@@ -28,38 +29,31 @@ use crate::{
         receive,
         ucx::batch::Batch,
         ucx::incoming::{Headless, Held, Waiting},
-        ucx::lists::{Lists, Sending},
+        ucx::lists::Lists,
         ucx::parts::Parts,
         ucx::unprepared::{Fetch, Unprepared},
         ucx::workers::{Broken, UcxOp, gone},
     },
-    memory::keep,
     outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
         self, control,
-        header::{FrameHeader, HeadPlace, Kind, MAX_HEADER},
+        header::{FrameHeader, Kind},
         hello::{self, Decoded, Message},
         part,
     },
     shared::{connection::Outgoing, reads::CardReads, send::Numbering},
     tcp::Stream,
-    ucx::{self, EndpointId, Mode, Payload, Rendezvous, Sent, Worker},
+    ucx::{self, EndpointId, Payload, Rendezvous, Sent, Worker},
 };
 
 /// Frames up to this size, bytes, are copied into one contiguous message. That is cheaper than a second slice or a
 /// reference.
 pub(crate) const SMALL: u64 = 8 << 10;
 
-/// Largest head that travels in the header of the active message. The worker's limit may be lower.
-const MAX_INLINE: usize = ucx::MAX_AM_HEADER - MAX_HEADER;
-
 /// How many sends of one connection may be in progress in UCX. More would only queue inside UCX, without a limit; and
 /// while anything is queued there, UCX over shared memory reports busy instead of arming.
 pub(crate) const MAX_INFLIGHT: u32 = 48;
-
-/// An eager body with more pieces is joined first, because each of UCX's fragments goes through the whole list.
-const MAX_EAGER_PIECES: usize = 64;
 
 /// Control frames that a peer may leave unread in UCX's queues while it asks for more.
 const MAX_UNREAD_CONTROL: u32 = 16 << 10;
@@ -232,192 +226,6 @@ impl UcxLink {
             Ok(_) => Ok(()),
             Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => Ok(()),
             Err(e) => Err(Error::from_io("the control socket", &e)),
-        }
-    }
-
-    /// How to send a message of `len` bytes.
-    fn mode(&self, len: usize) -> Mode {
-        if len as u64 >= self.rendezvous_from { Mode::Rendezvous } else { Mode::Eager }
-    }
-
-    #[inline]
-    fn copy(
-        &mut self,
-        core: &ConnCore,
-        io: &mut Io,
-        header: &FrameHeader,
-        parts: [&[u8]; 2],
-        done: Option<Completion>,
-    ) -> Result<()> {
-        if keep::is_whole_pages(parts[1].len() as u64) && self.is_inline(io, parts[0]) {
-            return self.copy_pages(core, io, header, parts, done);
-        }
-        let mut bytes = [0; MAX_HEADER];
-        let len = header.encode(&mut bytes);
-        self.copy_message(core, io, &bytes[..len], parts, done)
-    }
-
-    fn is_inline(&self, io: &mut Io, head: &[u8]) -> bool {
-        self.has_card && io.worker_of(self.ep).is_some_and(|worker| MAX_HEADER + head.len() <= worker.max_header())
-    }
-
-    /// Sends a body of whole pages as the whole payload, which the receiver then copies straight into aligned memory.
-    #[inline(never)]
-    fn copy_pages(
-        &mut self,
-        core: &ConnCore,
-        io: &mut Io,
-        header: &FrameHeader,
-        [head, body]: [&[u8]; 2],
-        done: Option<Completion>,
-    ) -> Result<()> {
-        let (ep, header) = (self.ep, FrameHeader { place: HeadPlace::InHeader, ..*header });
-        let send = |worker: &mut Worker, header: &[u8], token| worker.send_copy(ep, header, [body, &[]], token);
-        self.with_head(core, io, &header, head, done, send).map(drop)
-    }
-
-    #[inline]
-    fn copy_message(
-        &mut self,
-        core: &ConnCore,
-        io: &mut Io,
-        header: &[u8],
-        parts: [&[u8]; 2],
-        done: Option<Completion>,
-    ) -> Result<()> {
-        core.shared.counters.ucx_messages_sent.add(1);
-        let send = |worker: &mut Worker, token| worker.send_copy(self.ep, header, parts, token);
-        start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
-    }
-
-    fn own(
-        &mut self,
-        core: &ConnCore,
-        io: &mut Io,
-        header: &FrameHeader,
-        head: &[u8],
-        (payload, mode): (Payload, Mode),
-        done: Option<Completion>,
-    ) -> Result<()> {
-        if mode == Mode::Rendezvous {
-            core.shared.counters.rendezvous_sent.add(1);
-        }
-        let (ep, len) = (self.ep, payload.as_slice().len() as u64);
-        let token = self.with_head(core, io, header, head, done, |worker, header, token| {
-            worker.send_owned(ep, header, payload, mode, token)
-        })?;
-
-        if let (Some(token), Some(reads), Mode::Rendezvous) = (token, core.shared.card_reads.get(), mode) {
-            self.announced.push_back((token, len));
-            reads.on_announced(len);
-        }
-        Ok(())
-    }
-
-    /// Handles the end of the send with this token.
-    #[inline]
-    pub(crate) fn on_sent(&mut self, core: &mut ConnCore, token: u64) {
-        self.inflight -= 1;
-
-        let at = self.announced.iter().position(|(announced, _)| *announced == token);
-        if let Some((_, len)) = at.and_then(|at| self.announced.remove(at)) {
-            core.on_body_read(len);
-        }
-    }
-
-    /// Lets `send` give UCX a message whose header is ours, followed by `head`. Returns its token if it ends later.
-    fn with_head(
-        &mut self,
-        core: &ConnCore,
-        io: &mut Io,
-        header: &FrameHeader,
-        head: &[u8],
-        done: Option<Completion>,
-        send: impl FnOnce(&mut Worker, &[u8], u64) -> Result<Sent>,
-    ) -> Result<Option<u64>> {
-        let mut fixed = [0; MAX_HEADER];
-        let len = header.encode(&mut fixed);
-        let mut bytes = [0; MAX_HEADER + MAX_INLINE];
-        bytes[..len].copy_from_slice(&fixed[..len]);
-        bytes[len..len + head.len()].copy_from_slice(head);
-
-        core.shared.counters.ucx_messages_sent.add(1);
-        let bytes = &bytes[..len + head.len()];
-        let send = |worker: &mut Worker, token| send(worker, bytes, token);
-        start_send(core, io, self.ep, done, send).inspect(|token| self.inflight += u32::from(token.is_some()))
-    }
-
-    /// Sends the head of frame `seq` before its body.
-    fn send_head(&mut self, core: &ConnCore, io: &mut Io, seq: u32, head: Bytes, body_mode: Mode) -> Result<()> {
-        let header = core.proto.header(Kind::Head, seq);
-        if head.len() as u64 <= SMALL {
-            return self.copy(core, io, &header, [&head, &[]], None);
-        }
-        // If the head must be fetched, an eager body would overtake it.
-        let mode = if body_mode == Mode::Eager { body_mode } else { self.mode(head.len()) };
-        self.own(core, io, &header, &[], (Payload::Bytes(head), mode), None)
-    }
-}
-
-impl Outlet for UcxLink {
-    fn has_room(&mut self) -> Result<bool> {
-        Ok(self.inflight < MAX_INFLIGHT)
-    }
-
-    fn numbering(&mut self) -> &mut Numbering {
-        &mut self.numbering
-    }
-
-    #[inline]
-    fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, len: u64) -> Result<()> {
-        let Outgoing { mut frame, done } = out;
-        // A tracked frame goes alone, because its completion is that of its message.
-        if done.is_none() && self.batch.takes(len as usize) {
-            return self.collect(core, io, &frame.head, &frame.body.into_bytes().unwrap_or_default());
-        }
-        self.flush(core, io)?;
-        let body_len = frame.body.len();
-        let mut header = self.numbering.proto.header((body_len > 0).then_some(frame.head.len()), core.credit_due());
-        if len <= SMALL {
-            let body = frame.body.into_bytes().unwrap_or_default();
-            return self.copy(core, io, &header, [&frame.head, &body], done);
-        }
-        if body_len == 0 {
-            let mode = self.mode(frame.head.len());
-            let payload = Payload::Bytes(frame.head);
-            return self.own(core, io, &header, &[], (payload, mode), done);
-        }
-        // A short loan is joined, which gives it back even if the peer has stopped reading.
-        let is_lent = matches!(frame.body, Body::Lent(_));
-        if let Body::Lent(lent) = &frame.body {
-            frame.body = Body::Segments(lent.for_ucx());
-        }
-        let mode = self.mode(body_len as usize);
-        let is_long_list =
-            matches!(&frame.body, Body::Segments(pieces) if pieces.len() > 1 && body_len > lists::JOINED as u64);
-        let has_parts = is_long_list && self.peer_reads_parts && mode == Mode::Rendezvous;
-        let before_head = MAX_HEADER + if has_parts { part::PREFIX } else { 0 };
-        let inline = if before_head + frame.head.len() <= io.worker_of(self.ep).ok_or_else(gone)?.max_header() {
-            header.place = HeadPlace::InHeader;
-            frame.head
-        } else {
-            header.place = HeadPlace::Before;
-            self.send_head(core, io, header.seq, frame.head, mode)?;
-            Bytes::new()
-        };
-        match frame.body {
-            Body::Segments(pieces) if has_parts => {
-                self.inflight += 1;
-                self.lists.begin(core, io, Sending::new(header, pieces, done), &inline)
-            }
-            Body::Segments(pieces)
-                if mode == Mode::Eager && !is_lent && (2..=MAX_EAGER_PIECES).contains(&pieces.len()) =>
-            {
-                let ep = self.ep;
-                let send = |worker: &mut Worker, header: &[u8], token| worker.send_pieces(ep, header, pieces, token);
-                self.with_head(core, io, &header, &inline, done, send).map(drop)
-            }
-            body => self.own(core, io, &header, &inline, (gather(io, body)?, mode), done),
         }
     }
 }
