@@ -97,7 +97,7 @@ impl Conn {
             return if matches!(link, Link::Shm(_)) { link.on_time(core, io) } else { Ok(()) };
         }
         idle::offer_rest(core, io.now);
-        core.watch(&mut **link);
+        core.watch(&mut **link, io.now);
         link.on_time(core, io)?;
         if let Some(id) = core.proto.on_time(io.now, link.is_paused())? {
             link.ping(core, io, id)?;

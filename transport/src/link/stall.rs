@@ -4,12 +4,15 @@
 //! `mem://` connections and foreign protocols have no PINGs and hence no regular timer. For them, a timer is set while
 //! something is waiting.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::{
     link::{Backend, core::ConnCore},
     shared::{connection::Phase, info::Stall},
 };
+
+/// A stall is logged when it has lasted this long. Frames that wait behind one of hundreds of megabytes look like a shorter one.
+const LOGGED_AFTER: Duration = Duration::from_secs(3);
 
 /// What the watchdog saw the last time.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +22,32 @@ pub(crate) struct Progress {
     /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
     queued: bool,
     delivered: bool,
+    warning: Warning,
+}
+
+/// The log line about the current stall.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Warning {
+    #[default]
+    None,
+    Due(Stall, Instant),
+    Logged(Stall),
+}
+
+impl Warning {
+    /// Notes the result of a look. Returns the stall to log now, if any.
+    fn on_look(&mut self, stall: Option<Stall>, now: Instant) -> Option<Stall> {
+        match (*self, stall) {
+            (_, None) => *self = Self::None,
+            (Self::Due(known, at), Some(stall)) if known == stall && now >= at => {
+                *self = Self::Logged(stall);
+                return Some(stall);
+            }
+            (Self::Due(known, _) | Self::Logged(known), Some(stall)) if known == stall => {}
+            (_, Some(stall)) => *self = Self::Due(stall, now + LOGGED_AFTER),
+        }
+        None
+    }
 }
 
 impl ConnCore {
@@ -41,7 +70,7 @@ impl ConnCore {
     }
 
     /// Compares with the last look. Frames that were waiting then and have not moved since are stalled.
-    pub(crate) fn watch(&mut self, backend: &mut dyn Backend) {
+    pub(crate) fn watch(&mut self, backend: &mut dyn Backend, time: Instant) {
         use std::sync::atomic::Ordering::Relaxed;
         self.look_at = None;
         let before = self.progress;
@@ -50,6 +79,7 @@ impl ConnCore {
             consumed: self.shared.consumed_frames.load(Relaxed),
             queued: !self.queue.is_empty() || backend.waits_for_credit(),
             delivered: self.untaken().0 > 0,
+            warning: before.warning,
         };
         self.progress = now;
         let reader_stands = before.delivered && now.delivered && before.consumed == now.consumed;
@@ -63,10 +93,29 @@ impl ConnCore {
             () if writer_stands => Some(Stall::Path),
             () => None,
         };
-        if self.shared.set_stall(stall) {
-            if let Some(stall) = stall {
-                log!(warn, peer = self.remote(), connection = ?self.key, %stall, "nothing moves");
-            }
+        self.shared.set_stall(stall);
+
+        // A connection that keeps the pool full waits for it at every look, although its frames move.
+        let is_moving = stall == Some(Stall::Pool) && before.consumed != now.consumed;
+        if let Some(stall) = self.progress.warning.on_look(stall.filter(|_| !is_moving), time) {
+            log!(warn, peer = self.remote(), connection = ?self.key, %stall, "nothing moves");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stall_that_lasts_is_logged_and_only_once() {
+        let start = Instant::now();
+        let mut warning = Warning::default();
+
+        // There is one look each second.
+        let looks = [(Some(Stall::Path), 3), (None, 1), (Some(Stall::Path), 9), (Some(Stall::Pool), 4)];
+        let looks = looks.into_iter().flat_map(|(stall, seconds)| vec![stall; seconds]);
+        let logged = |(second, stall)| Some((second, warning.on_look(stall, start + Duration::from_secs(second))?));
+        assert_eq!((0..).zip(looks).filter_map(logged).collect::<Vec<_>>(), [(7, Stall::Path), (16, Stall::Pool)]);
     }
 }

@@ -282,10 +282,10 @@ impl Shared {
         std::mem::take(&mut *self.pipes.lock())
     }
 
-    /// Records what the stall watchdog found. Returns whether that has changed.
-    pub(crate) fn set_stall(&self, stall: Option<Stall>) -> bool {
+    /// Records what the stall watchdog found.
+    pub(crate) fn set_stall(&self, stall: Option<Stall>) {
         let number = stall.map_or(0, |stall| stall as u8);
-        self.stall.swap(number, Ordering::Relaxed) != number
+        self.stall.store(number, Ordering::Relaxed);
     }
 
     /// Whether the stall watchdog has found something.
