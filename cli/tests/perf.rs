@@ -35,19 +35,10 @@ fn client<'a>(address: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     [&["perf", "client", "--addr", address, "--warmup", "0.05", "--seconds", "0.2"], more].concat()
 }
 
-/// Measures, and checks that each point has more than `least` messages. If a busy machine has taken most of the short time,
-/// it measures again for longer.
+/// Measures for longer than a busy machine pauses a thread, and checks that each point has more than `least` messages.
 fn measure(address: &str, more: &[&str], env: &[(&str, &str)], least: f64) -> Vec<Value> {
-    let is_enough =
-        |points: &[Value]| points.iter().all(|point| number(point, "count") > least && number(point, "seconds") < 0.4);
-    let points = json(&run_with(&client(address, &[more, &["--json"]].concat()), env));
-    if is_enough(&points) {
-        return points;
-    }
-    let points = json(&run_with(
-        &[&["perf", "client", "--addr", address, "--warmup", "0.05", "--seconds", "2", "--json"], more].concat(),
-        env,
-    ));
+    let client = ["perf", "client", "--addr", address, "--warmup", "0.05", "--seconds", "0.8", "--json"];
+    let points = json(&run_with(&[&client, more].concat(), env));
     assert!(points.iter().all(|point| number(point, "count") > least), "{points:?}");
     points
 }
