@@ -3,15 +3,24 @@
 use std::{io, path::Path};
 
 use measure::{
-    Machine, number,
+    Machine,
     plot::{Bars, Panel, draw, draw_bars},
-    rate_name,
 };
 
 use crate::{
     report::Row,
     rows::{SIZES, same_host},
 };
+
+/// A third digit would show only noise.
+fn two_digits(value: f64) -> String {
+    let rounded: f64 = format!("{value:.1e}").parse().expect("a number");
+    rounded.to_string()
+}
+
+fn rate_label(rate: f64) -> String {
+    if rate >= 1e6 { format!("{} M", two_digits(rate / 1e6)) } else { format!("{} k", two_digits(rate / 1e3)) }
+}
 
 /// Draws `calls.svg` and `same-host.svg`, each if its rows were measured.
 pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Result<()> {
@@ -39,8 +48,8 @@ pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Resul
         }
         Bars { title: title.to_owned(), bars, label }
     };
-    let rate = bars("Calls per second, 64 at a time", "64 at a time", rate_name, f64::max);
-    let latency = bars("Round trip in us, one at a time", "one at a time", number, f64::min);
+    let rate = bars("Calls per second, 64 at a time", "64 at a time", rate_label, f64::max);
+    let latency = bars("Round trip in us, one at a time", "one at a time", two_digits, f64::min);
     if !rate.bars.is_empty() && !latency.bars.is_empty() {
         let title = "Calls of 64 bytes on one host, with default settings";
         draw_bars(&folder.join("calls.svg"), title, &machine, &[rate, latency])?;
