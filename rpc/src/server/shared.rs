@@ -1,12 +1,12 @@
 //! The state of a server that its connections and calls share.
 
-use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustc_hash::FxHashSet;
 use tokio::sync::Semaphore;
 use ucrpc_transport::Tls;
 
@@ -50,7 +50,7 @@ pub(crate) struct ServerInner {
     pub(crate) streaming: StreamConfig,
     pub(crate) admission: Admission,
     /// Methods whose large attachments stay at the client until their handler asks for them.
-    pub(super) on_demand: HashSet<(&'static str, MethodId)>,
+    pub(super) on_demand: FxHashSet<(&'static str, MethodId)>,
     pub(crate) handlers: Handlers,
     /// Limits how many large messages the workers decompress at a time. `None` without workers.
     pub(super) unpacking: Option<Arc<Semaphore>>,

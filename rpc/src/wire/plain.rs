@@ -78,6 +78,14 @@ fn strip_names<'a, 'k, M>(
     None
 }
 
+/// The names of the service and the method, if the head of a request begins with them. Nothing else is checked.
+pub(crate) fn peek_names(head: &[u8]) -> Option<[&[u8]; 2]> {
+    let header = Header::decode(head).filter(|header| header.is_prpc)?;
+    let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
+    let mut request = Reader::new(Reader::new(meta).take_bytes(1)?);
+    Some([request.take_bytes(1)?, request.take_bytes(2)?])
+}
+
 /// A plain request.
 pub(crate) struct PlainRequest<'a> {
     pub(crate) correlation_id: i64,
@@ -122,6 +130,9 @@ pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
     }
     let full = if let Ok(Step::Prpc(full)) = parse(frame, limits) { Some(full) } else { None };
     let own = full.as_ref().and_then(|full| full.meta.request).map(|own| (own.service_name, own.method_name));
+    if let (Some(peeked), Some((service, method))) = (peek_names(frame), own) {
+        assert_eq!(peeked, [service.as_bytes(), method.as_bytes()]);
+    }
     let known =
         [("kv.Store", "Get"), own.unwrap_or_default()].map(|names| (EncodedNames::new(names.0, names.1), names));
     let request = PlainRequest::decode(frame, limits, known.iter().map(|(encoded, names)| (encoded, *names)));

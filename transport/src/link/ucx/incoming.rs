@@ -12,7 +12,7 @@ use crate::{
         ucx::workers::UcxOp,
         ucx::{UcxLink, parts::Remote, start_fetch, unprepared::Fetch},
     },
-    memory::keep,
+    memory::{keep, small},
     proto::{
         batch::Records,
         header::{FrameHeader, HeadPlace, Kind},
@@ -168,7 +168,7 @@ impl UcxLink {
         let (seq, head_len) = (of.seq, of.head_len.map_or(body.len(), u64::from) as usize);
         receive::admit_parts(core, head_len, body.len())?;
         let head = match of.place {
-            HeadPlace::InHeader => Some(Bytes::copy_from_slice(inline)),
+            HeadPlace::InHeader => Some(small::copy(inline)),
             HeadPlace::Before => self.take_head(seq, head_len)?,
             HeadPlace::InPayload => {
                 return Err(Error::new(ErrorKind::Protocol, "a rendezvous with the head inside its payload"));
