@@ -32,6 +32,11 @@ static const char *fabric_folder(void) {
     return folder;
 }
 
+void sleep_for_setting(const char *name) {
+    uint64_t time = setting(name, 0) * MILLISECOND;
+    if (time) nanosleep(&(struct timespec){time / SECOND, time % SECOND}, NULL);
+}
+
 void fabric_path(char *path, size_t size, const char *kind, uint64_t number) {
     size_t len = snprintf(path, size, "%s/%s.%" PRIu64, fabric_folder(), kind, number);
     if (len >= size) die("CARD_FABRIC=%s is too long", fabric_folder());

@@ -1,7 +1,7 @@
 // Finds the cards in sysfs, describes them, and opens them.
 //
 // Sysfs is planted, by plant.sh or by a test that plays several hosts. A port may have a file `wire` there, which the kernel does
-// not have. It reaches only the ports whose file has the same text.
+// not have. It reaches only the ports whose file has the same text. A file `max_qp` limits the queue pairs of all processes.
 #include <arpa/inet.h>
 #include <fcntl.h>
 #include <stdarg.h>
@@ -49,6 +49,11 @@ static struct line port_line(struct card *card, const char *name) {
 static bool read_gid(struct card *card, int index, union ibv_gid *gid) {
     struct line line = read_line("%s/ports/1/gids/%d", card->verbs.ibdev_path, index);
     return inet_pton(AF_INET6, line.text, gid) == 1;
+}
+
+uint64_t most_pairs(struct card *card) {
+    struct line limit = port_line(card, "max_qp");
+    return *limit.text ? strtoull(limit.text, NULL, 10) : MOST_PAIRS;
 }
 
 // FNV-1a.
@@ -151,7 +156,7 @@ EXPORT int ibv_query_device(struct ibv_context *context, struct ibv_device_attr 
         .sys_image_guid = ibv_get_device_guid(context->device),
         .max_mr_size = UINT64_C(64) << 30,
         .page_size_cap = 4096,
-        .max_qp = MOST_PAIRS,
+        .max_qp = most_pairs(card_of(context)),
         .max_qp_wr = 32768,
         .max_sge = MOST_SEND_PIECES,
         .max_sge_rd = MOST_TRANSFER_PIECES,

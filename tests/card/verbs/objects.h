@@ -179,3 +179,6 @@ int poll_receives(struct completion_queue *queue, int most, struct ibv_wc *compl
 // ---- completions.c
 
 int poll_completions(struct ibv_cq *queue, int most, struct ibv_wc *completions);
+
+// How many queue pairs a card has for all processes together.
+uint64_t most_pairs(struct card *card);

@@ -27,6 +27,13 @@ EXPORT struct ibv_qp *ibv_create_qp(struct ibv_pd *domain, struct ibv_qp_init_at
         errno = EOPNOTSUPP;
         return NULL;
     }
+
+    struct card *card = card_of(domain->context);
+    if (card->counts->of[QUEUE_PAIRS] >= most_pairs(card)) {
+        errno = ENOMEM;
+        return NULL;
+    }
+    if (wanted->qp_type == IBV_QPT_RC) sleep_for_setting("CARD_CREATE_MS");
     wanted->cap.max_inline_data = inline_capacity(wanted->cap.max_inline_data);
 
     // The numbers 0 and 1 are those of InfiniBand's management pairs.
@@ -52,7 +59,6 @@ EXPORT struct ibv_qp *ibv_create_qp(struct ibv_pd *domain, struct ibv_qp_init_at
     pair->works = allocate(pair->work_capacity * sizeof *pair->works);
     own_pairs[number] = pair;
 
-    struct card *card = card_of(domain->context);
     struct shared_pair *shared = &fabric->pairs[number];
     shared->process = getpid();
     shared->inbox = wanted->recv_cq->handle;

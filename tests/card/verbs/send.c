@@ -166,6 +166,10 @@ int post_send(struct ibv_qp *verbs, struct ibv_send_wr *request, struct ibv_send
     struct pair *pair = (struct pair *)verbs;
     struct completion_queue *queue = send_completions_of(pair);
 
+    // The first send over RC belongs to a handshake.
+    static _Atomic bool has_paused;
+    if (!has_paused && !is_datagram(pair) && !atomic_exchange(&has_paused, true)) sleep_for_setting("CARD_PAUSE_MS");
+
     int error = 0;
     pthread_mutex_lock(&queue->lock);
     for (; request && !(error = validate(pair, request)); request = request->next) post(pair, request);
