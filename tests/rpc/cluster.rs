@@ -70,7 +70,7 @@ pub fn trials() -> Vec<Trial> {
         for backend in BACKENDS.iter().filter(|backend| runs_over(backend)) {
             trials.extend(cases.iter().copied().flatten().map(|(case, _)| {
                 let trial = child::trial(format!("cluster/{}/{case}", backend.name), backend.environment);
-                trial.with_ignored_flag(["etcd_", "real_", "half_a_minute"].iter().any(|start| case.starts_with(start)))
+                trial.with_ignored_flag(["etcd_", "real_", "slow_turns"].iter().any(|start| case.starts_with(start)))
             }));
         }
     }

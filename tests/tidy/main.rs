@@ -60,7 +60,7 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
 /// What each room of the transport may name of the others. All may use `lock`.
 const ROOMS: &[(&str, &[&str])] = &[
     ("queue", &["memory::spare"]),
-    ("proto", &["frame", "error", "config", "key", "small"]),
+    ("proto", &["frame", "error", "config", "key", "retry", "small"]),
     ("event", &["queue"]),
     ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "small"]),
     ("tcp", &["buffer", "event", "frame", "error", "config", "framing", "memory", "proto::header", "small", "tls"]),
@@ -343,7 +343,7 @@ fn rooms_import_only_what_they_may() {
 const FLOORS: &[&[&str]] = &[
     &[
         "address", "config", "error", "buffer", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan",
-        "queue", "setters", "stats", "tls", "growing", "blocking", "turn",
+        "queue", "retry", "setters", "stats", "tls", "growing", "blocking", "turn",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],

@@ -5,7 +5,7 @@ use std::{
     pin::Pin,
     sync::{RwLockReadGuard, atomic::Ordering::Relaxed},
     task::Context,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use rustix::event::{EventfdFlags, eventfd};
@@ -14,16 +14,16 @@ pub use crate::blocking::{BlockingPool, NoThread};
 pub use crate::driver::idle::SpinBackoff;
 pub use crate::driver::overdue::OVERDUE;
 pub use crate::driver::tokio::WakeBatch;
-pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
+pub use crate::retry::{Retry, Route};
 pub use crate::shared::reads::CardReads;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
-pub use crate::ucx::{PortStatus, is_port_listed, queue_pair_limit, rdma_ports};
+pub use crate::ucx::{PortStatus, has_rdma_lane, is_port_listed, queue_pair_limit, rdma_ports};
 use crate::{
     ConnectionConfig, ConnectionInfo, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting,
     shared::connection::Rest,
@@ -64,14 +64,14 @@ pub fn max_ucx_dispatchers() -> Option<usize> {
     crate::ucx::worker_limits().map(|limits| limits.on_all_ports)
 }
 
-/// Why a connection has no RDMA, if a later one may have it.
-pub fn rdma_failure(info: &ConnectionInfo) -> Option<RdmaFailure> {
-    info.rdma_failure
+/// What the handshake of a connection has found.
+pub fn route(info: &ConnectionInfo) -> Route {
+    info.route
 }
 
-/// Returns true if a connection has no RDMA because UCX had not started yet on one side.
-pub fn is_ucx_starting(info: &ConnectionInfo) -> bool {
-    info.fallback_reason.as_ref().is_some_and(crate::FallbackReason::is_still_starting)
+/// Returns true if a connection has no RDMA because one side was too slow, for example to start UCX.
+pub fn was_too_busy(info: &ConnectionInfo) -> bool {
+    info.route.shortfall == Some(crate::retry::Shortfall::Busy)
 }
 
 /// Makes a client's connection a side connection, which its server gives to a dispatcher for large messages.
@@ -80,9 +80,10 @@ pub fn as_side(mut config: ConnectionConfig) -> ConnectionConfig {
     config
 }
 
-/// Makes a connection with `tcp_first` report that its channel avoids RDMA after repeated breaks.
-pub fn avoiding_rdma(mut config: ConnectionConfig) -> ConnectionConfig {
-    config.avoids_rdma = true;
+/// Tells a connection what its channel has met so far, and for how long `Channel::connected` waits.
+pub fn for_channel(mut config: ConnectionConfig, retry: Retry, timeout: Option<Duration>) -> ConnectionConfig {
+    config.channel_timeout = timeout;
+    config.retry = Some(retry.into());
     config
 }
 

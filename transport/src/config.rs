@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use crate::{framing::Framer, key::ClusterKey, memory::PoolConfig, plan::Planner, tls::Tls};
+use crate::{framing::Framer, key::ClusterKey, memory::PoolConfig, plan::Planner, retry::Retry, tls::Tls};
 
 /// How a dispatcher waits when it has nothing to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,8 +183,8 @@ pub struct ConnectionConfig {
     /// channels and servers wait up to [`pause_timeout`](Self::pause_timeout) for a peer whose host has taken the handshake so far.
     pub connect_timeout: Duration,
     /// How long UCX may take to prove that its path works, before `auto://` falls back to TCP. Part of
-    /// `connect_timeout`. Default: 2 s. A `ucx://` channel that has not set that timeout waits longer if the handshake before
-    /// the proof has taken more than this. Over RDMA, `auto://` allows this for each of the three steps that prove a path.
+    /// `connect_timeout`. Default: 2 s. Over RDMA, `auto://` allows this for each of the three steps that prove a path. The time in
+    /// which the server does not answer on the socket either does not count, unless it is of version 0.1.2 or older.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
     ///
@@ -251,8 +251,10 @@ pub struct ConnectionConfig {
     pub(crate) paused_connect_timeout: Option<Duration>,
     /// The connection that this side dials is a side connection: see `open/mark.rs`.
     pub(crate) is_side: bool,
-    /// A channel has set `tcp_first` because its connections over RDMA keep breaking.
-    pub(crate) avoids_rdma: bool,
+    /// What the channel that dials has met so far.
+    pub(crate) retry: Option<Arc<Retry>>,
+    /// That channel's timeout.
+    pub(crate) channel_timeout: Option<Duration>,
     /// The connection may rest, and a shutdown need not wait for its silent peer: see `driver/conn/idle.rs`.
     pub(crate) adapts_to_idleness: bool,
     /// The fields whose setters were called, even with the default.
@@ -331,7 +333,8 @@ impl Default for ConnectionConfig {
             tls: None,
             answer_timeout: None,
             is_side: false,
-            avoids_rdma: false,
+            retry: None,
+            channel_timeout: None,
             adapts_to_idleness: false,
             paused_connect_timeout: None,
             by_setter: Chosen::default(),

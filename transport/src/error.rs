@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, fmt, io, net::SocketAddr, time::Duration};
 
+use crate::retry::Shortfall;
+
 /// Why an operation or a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -224,42 +226,32 @@ pub enum FallbackReason {
     Refused(Cow<'static, str>),
 }
 
-/// Why a connection has no RDMA, if a later one may have it without a restart of either side.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RdmaFailure {
-    /// One side has no port that is up.
-    PortsDown,
-    /// A path has failed, and the handshake had no time for the others.
-    PathsLeft,
-    /// RDMA did not work. Another attempt is useless for this long.
-    Broken(Duration),
-}
-
-/// The handshake has no code for a port that is down, but every release begins the text with this.
+// Neither the released variants nor the handshake's codes tell these reasons apart, so their texts begin with these words.
 const PORT_DOWN: &str = "the rdma port ";
-
-/// The handshake has no code for a slow start of UCX, so a peer's reason is recognised by this text.
 const STILL_STARTING: &str = "ucx is still starting";
+const TOO_BUSY: &str = "a side was too busy";
 
 impl FallbackReason {
     pub(crate) fn still_starting() -> Self {
         Self::Failed(format!("{STILL_STARTING}: later connections will use it").into())
     }
 
-    pub(crate) fn is_still_starting(&self) -> bool {
-        matches!(self, Self::Failed(text) if text.contains(STILL_STARTING))
+    pub(crate) fn too_busy() -> Self {
+        Self::Failed(format!("{TOO_BUSY} to prove a path within the timeout").into())
     }
 
     pub(crate) fn port_down(port: &str, state: &str) -> Self {
         Self::Unreachable(format!("{PORT_DOWN}{port} is {state}").into())
     }
 
-    pub(crate) fn rdma_failure(&self) -> Option<RdmaFailure> {
+    /// A handshake puts this into its route. No later decision reads the text.
+    pub(crate) fn shortfall(&self) -> Option<Shortfall> {
         match self {
-            Self::Unreachable(text) if text.starts_with(PORT_DOWN) => Some(RdmaFailure::PortsDown),
-            Self::Unreachable(_) | Self::ProofTimedOut(_) | Self::Failed(_) => {
-                Some(RdmaFailure::Broken(Duration::ZERO))
+            Self::Unreachable(text) if text.starts_with(PORT_DOWN) => Some(Shortfall::PortsDown),
+            Self::Failed(text) if text.starts_with(STILL_STARTING) || text.starts_with(TOO_BUSY) => {
+                Some(Shortfall::Busy)
             }
+            Self::Unreachable(_) | Self::ProofTimedOut(_) | Self::Failed(_) => Some(Shortfall::Lasting(Duration::ZERO)),
             _ => None,
         }
     }

@@ -16,6 +16,8 @@
 //! | [`auth`] | the proof of a common cluster key |
 //! | [`negotiate`] | which transport two sides take, and why not the other |
 //! | `rails` | which RDMA ports a connection takes, and how they are proved |
+//! | `silence` | when an unanswered proof counts against its path |
+//! | `places` | how many proofs a server runs at once |
 //! | `connection` | the state of one connection: the four rules below, together |
 //! | [`credit`] | how much may be in flight |
 //! | `allowance` | one check of credit and order for the frames that arrive together |
@@ -38,7 +40,9 @@ pub mod negotiate;
 pub mod order;
 pub mod part;
 pub(crate) mod pause;
+pub(crate) mod places;
 pub(crate) mod rails;
+pub(crate) mod silence;
 pub(crate) mod unfinished;
 
 use crate::{Error, ErrorKind};

@@ -60,6 +60,7 @@ pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
 pub(crate) use gids::GidKind;
 pub(crate) use ids::{EndpointId, WorkerId};
+pub use lanes::has_rdma_lane;
 pub(crate) use lanes::possible;
 pub(crate) use lent::ConnRequest;
 pub(crate) use lent::Rendezvous;

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use ucrpc::{
     Address, Channel, ConnectionInfo, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status,
     Transport,
-    transport::{__private::is_ucx_starting, ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
+    transport::{__private::was_too_busy, ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
 };
 
 use super::{
@@ -158,11 +158,11 @@ impl Client {
         let deadline = Instant::now() + self.settings.task_limit() / 2;
         loop {
             let channel = self.connect_once(thread, address, token).await?;
-            if !channel.connection_infos().iter().any(is_ucx_starting) {
+            if !channel.connection_infos().iter().any(was_too_busy) {
                 return Ok(channel);
             }
             if Instant::now() >= deadline {
-                let text = "connections fall back to TCP, because UCX does not start in time (see --timeout)";
+                let text = "connections fall back to TCP, because UCX does not start or answer in time (see --timeout)";
                 return Err(Fault::new(Cause::Fallback, text.to_owned()));
             }
             tokio::time::sleep(RECONNECT_PAUSE).await;

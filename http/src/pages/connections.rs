@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use ucrpc_rpc::server::{Activity, ClientActivity, Monitor};
-use ucrpc_transport::{ConnectionInfo, FallbackReason, PeerProcess, TlsInfo, Transport};
+use ucrpc_transport::{__private::has_rdma_lane, ConnectionInfo, FallbackReason, PeerProcess, TlsInfo, Transport};
 
 use crate::{
     table::{Column, Layout, Page, Table, View},
@@ -83,7 +83,7 @@ fn summary<'a>(all: impl Iterator<Item = (&'a Transport, &'a Option<FallbackReas
     for (transport, fallback_reason, framing) in all {
         total += 1;
         match transport {
-            Transport::Ucx(lanes) if lanes.contains("_mlx5/") || lanes.contains("_verbs/") => rdma += 1,
+            Transport::Ucx(lanes) if has_rdma_lane(lanes) => rdma += 1,
             // Browsers and Prometheus, not callers.
             _ if framing == Some("http") => *others.entry("for http".to_owned()).or_insert(0) += 1,
             other => *others.entry(format!("over {other}")).or_insert(0) += 1,

@@ -49,7 +49,8 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Waits until a connection is open that uses the fastest transport of both sides, within the channel's timeout.
+    /// Waits until a connection is open that uses the fastest transport of both sides, within the channel's timeout. If RDMA
+    /// does not work or its server is too busy, that is TCP for now. The channel moves later, and keeps the order of its calls.
     ///
     /// # Errors
     ///

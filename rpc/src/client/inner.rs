@@ -115,9 +115,7 @@ impl ChannelInner {
         let receive_buffers = ReceiveBuffers::new(self.limits, self.connection.planner.clone());
         let mut config = self.connection.clone().tcp_first(tcp_first);
         config.planner = Some(receive_buffers.clone());
-        if subchannel.rdma_pause().is_some() {
-            config = ucrpc_transport::__private::avoiding_rdma(config);
-        }
+        config = ucrpc_transport::__private::for_channel(config, subchannel.retry(), self.timeout);
         if let Some(host) = &subchannel.endpoint.host {
             // A name service has replaced the name in the address.
             config.tls = config.tls.map(|tls| if tls.expected().is_some() { tls } else { tls.expect(&**host) });

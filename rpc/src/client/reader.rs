@@ -175,7 +175,7 @@ impl Drop for Reader {
             log!(debug, %status, address = %self.conn.subchannel.endpoint.address, "a connection ended");
             // That is how a connection ends whose side connection has lost frames.
             if status.code() == Code::ECLOSE && self.closing.is_none() {
-                self.conn.subchannel.note_break(&self.conn, &status);
+                self.conn.subchannel.note_break(&self.conn);
             }
             self.conn.subchannel.lost(&self.conn, status);
         }

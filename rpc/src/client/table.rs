@@ -237,6 +237,10 @@ impl CallTable {
         self.ended
     }
 
+    pub(super) fn has_been_used(&self) -> bool {
+        self.entered > 0
+    }
+
     pub(super) fn waiting(&self) -> usize {
         self.waiting
     }

@@ -21,7 +21,7 @@ pub const CASES: &[Case] = cases![
     choosing_a_server_allocates_nothing,
 ];
 
-pub const ON_UCX: &[Case] = cases![half_a_minute_after_a_fallback_ucx_is_tried_again];
+pub const ON_UCX: &[Case] = cases![slow_turns_of_the_server_cause_no_fallback];
 
 pub const EVERYWHERE: &[Case] = cases![pools_and_streams_reach_all_servers];
 
@@ -196,8 +196,8 @@ fn choosing_a_server_allocates_nothing(bed: &Bed) {
     }
 }
 
-/// At first, each message of the handshake holds up the server for longer than UCX may take to prove itself.
-fn half_a_minute_after_a_fallback_ucx_is_tried_again(bed: &Bed) {
+/// Each message of the handshake holds up the server for longer than UCX may take to prove itself.
+fn slow_turns_of_the_server_cause_no_fallback(bed: &Bed) {
     static HELD_UP: Mutex<Option<Dispatcher>> = Mutex::new(None);
     let [server] = replicas(bed);
     let host = format!("127.0.0.1:{}", server.port());
@@ -209,16 +209,11 @@ fn half_a_minute_after_a_fallback_ucx_is_tried_again(bed: &Bed) {
             begun.recv().unwrap();
         }
     };
-    let config = ConnectionConfig::default().prove_timeout(850 * MS).connect_timeout(30 * SECOND);
-    let channel = lazy(bed, Channel::builder(proxy(host, hold_up)).transport(config));
+    let config = ConnectionConfig::default().prove_timeout(850 * MS).connect_timeout(60 * SECOND);
+    let channel = lazy(bed, Channel::builder(proxy(host, hold_up)).timeout(60 * SECOND).transport(config));
     channel.block_on(channel.connected()).unwrap();
-    assert!(channel.health()[0].why.starts_with("on tcp: ucx did not answer"), "{:?}", channel.health());
     *HELD_UP.lock().unwrap() = None;
-    let start = Instant::now();
-    while slow_call(&channel, 100).blocking().unwrap().stats().transport != "ucx" {
-        assert!(start.elapsed() < 50 * SECOND);
-    }
-    assert!(start.elapsed() > 20 * SECOND);
+    assert_eq!(slow_call(&channel, 1).blocking().unwrap().stats().transport, "ucx", "{:?}", channel.health());
 }
 
 fn pools_and_streams_reach_all_servers(bed: &Bed) {

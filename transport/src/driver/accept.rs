@@ -360,6 +360,7 @@ impl Core {
             listener.handshake_over();
         }
         self.io.handshakes -= 1;
+        self.io.end_proof(key);
         self.settle(key, Ok(()));
     }
 

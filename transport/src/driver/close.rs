@@ -196,6 +196,7 @@ impl Core {
         match &mut conn.state {
             State::Opening(opening) => {
                 opening.close(&mut self.io);
+                self.io.end_proof(key);
             }
             State::Open(link) => link.close(&mut conn.core, &mut self.io),
         }

@@ -68,7 +68,7 @@ const MAX_UNREAD_CONTROL: u32 = 16 << 10;
 /// reason), and on the `worker` of the endpoint.
 pub(crate) fn rendezvous_from(lanes: &str, worker: Option<&Worker>) -> u64 {
     let pins_targets = worker.and_then(|worker| worker.context().registry()).is_some_and(|it| it.pins_targets());
-    let verbs = ["rc_", "ud_", "dc_", "ib"].iter().any(|name| lanes.contains(name));
+    let verbs = ucx::has_rdma_lane(lanes);
     // These transports let the receiver read the sender's memory directly. Without them, shared memory copies in
     // fragments either way.
     let single_copy = ["xpmem", "cma", "knem"].iter().any(|name| lanes.contains(name));

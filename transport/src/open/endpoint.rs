@@ -1,6 +1,9 @@
 //! Makes and closes the UCX endpoint of an opening.
 
-use std::time::Duration;
+use std::{
+    task::Poll,
+    time::{Duration, Instant},
+};
 
 use super::setup::Cx;
 use crate::{
@@ -25,6 +28,12 @@ pub(super) fn start_timeout(cx: &Cx<'_>) -> Duration {
     }
 }
 
+/// When a client must turn to TCP to open in time. `None` if its deadline stretches for a paused peer.
+pub(super) fn last_call(cx: &Cx<'_>) -> Option<Instant> {
+    let left = cx.setup.deadline.saturating_duration_since(cx.io.now).min(cx.core.config.connect_timeout);
+    cx.core.config.paused_connect_timeout.is_none().then(|| cx.io.now + (left - left / 8))
+}
+
 /// Closes the endpoint of an opening, unless it is closed already.
 pub(super) fn close_endpoint(io: &mut Io, ep: EndpointId) {
     if io.owner_of(ep).is_some() {
@@ -44,18 +53,21 @@ pub(super) fn connect(cx: &mut Cx<'_>, info: &UcxInfo, number: Option<u16>) -> R
     Ok(ep)
 }
 
-/// Makes the accepting side's endpoint to a client's worker. Returns it with its number.
+/// Makes the accepting side's endpoint to a client's worker, when there is a place for its proof. Returns it with its number.
 pub(super) fn connect_back(
     cx: &mut Cx<'_>,
     worker: WorkerId,
     client: &Response,
-) -> Result<(EndpointId, u16), FallbackReason> {
-    let engine = cx.io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
-    let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
-    let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
-    let (ep, number) = made.map_err(|error| unusable(&error))?;
-    cx.io.own_endpoint(ep, cx.core.key);
-    Ok((ep, number))
+) -> Poll<Result<(EndpointId, u16), FallbackReason>> {
+    let key = cx.core.key;
+    cx.io.begin_proof(key, |io| {
+        let engine = io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
+        let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
+        let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
+        let (ep, number) = made.map_err(|error| unusable(&error))?;
+        io.own_endpoint(ep, key);
+        Ok((ep, number))
+    })
 }
 
 pub(super) fn unusable(error: &Error) -> FallbackReason {

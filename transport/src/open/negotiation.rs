@@ -29,12 +29,12 @@ use super::{
 use crate::{
     Address, FallbackReason,
     config::Lanes,
-    error::RdmaFailure,
     framing::Framer,
     proto::{
         auth::Transcript,
         hello::{ClientHello, Response, UcxInfo, Want},
         negotiate::{self, Local, Policy},
+        silence::{self, Silence},
     },
     shared::{
         dispatcher,
@@ -58,8 +58,6 @@ pub(super) struct Negotiation {
     proven: Option<Arc<Established>>,
     /// The connection opens over TCP for now, because the client has asked for that.
     faster_possible: bool,
-    /// What the search for rails has found, if that is more than the fallback reason says.
-    rdma_failure: Option<RdmaFailure>,
 }
 
 pub(super) enum Stage {
@@ -71,7 +69,7 @@ pub(super) enum Stage {
     Sharing(Terms),
     /// The accepting side can use UCX, and waits for the client to prove that it has the key.
     Challenged(Challenged),
-    /// The peer has proved that it has the key, and this side's UCX worker is being started.
+    /// The peer has proved that it has the key, and this side's UCX worker is being started. A server then waits for a place.
     Starting(Starting),
     /// The dialling side has sent its UCX worker address, and waits for the server's answer.
     Shown(Shown),
@@ -119,7 +117,9 @@ pub(super) struct Proving {
     ep: EndpointId,
     terms: Terms,
     started: Instant,
-    /// When the dialling side gives UCX up.
+    /// Only the dialling side has it.
+    silence: Option<Silence>,
+    /// When the dialling side gives UCX up, even if the server is only busy.
     until: Option<Instant>,
     /// The client's PROVE has arrived.
     has_prove: bool,
@@ -179,7 +179,6 @@ impl Negotiation {
             inviter: None,
             proven: None,
             faster_possible: false,
-            rdma_failure: None,
         })
     }
 
@@ -195,6 +194,7 @@ impl Negotiation {
             required_features: required,
             supported_features: required
                 | feature(local.ucx.is_ok(), crate::proto::batch::FEATURE | crate::proto::part::FEATURE)
+                | feature(local.ucx.is_ok(), silence::FEATURE)
                 | feature(offers_rails(&local), crate::proto::rails::FEATURE)
                 | feature(shares, negotiate::SOCKET_PIECES)
                 | feature(self.may_be_invited(cx), negotiate::SHARED_MEMORY)

@@ -8,6 +8,7 @@ use super::terms::Terms;
 use crate::{
     event::poller::Key,
     link::Link,
+    retry::Route,
     shared::{
         dispatcher,
         info::{ConnectionInfo, Transport},
@@ -60,7 +61,7 @@ pub(super) fn info(transport: Transport, max_message: u64, max_head: u32) -> Con
     ConnectionInfo {
         transport,
         fallback_reason: None,
-        rdma_failure: None,
+        route: Route::default(),
         faster_possible: false,
         peer: None,
         process: None,

@@ -30,6 +30,7 @@ use crate::{
         negotiate::{self, Policy},
         rails::probe::Probe,
     },
+    retry::Route,
     shared::listener::ShmInvite,
     tcp::{self, SocketOptions, Stream},
     ucx::{EndpointId, WorkerId},
@@ -122,6 +123,7 @@ impl Opening {
             engine: None,
             least_endpoint: None,
             fallback: None,
+            route: Route::default(),
             failure: None,
             is_parked: false,
         };

@@ -5,13 +5,13 @@
 //!   Ports ────────────────────────────────────────────▶
 //!   ◀──────────────────────────────────────────── Ports
 //!   chooses a path, starts its worker, resolves
-//!   Response(worker address, rails) ──────────────────▶  starts its worker, resolves, makes its endpoint
+//!   Response(worker address, rails) ──────────────────▶  starts its worker, resolves, waits for a place, makes its endpoint
 //!   ◀───────────────────────────  Accept(worker address)
 //!   three probes over UCX ◀───────────────────────────▶  sends each back
 //!   Ready ────────────────────────────────────────────▶
 //! ```
 //!
-//! Only the client decides. When the server says Failed, or a probe gets no answer, the client sends a Response for another path. Or it
+//! Only the client decides. When the server says Failed, or answers Pings but no probe, the client sends a Response for another path. Or it
 //! sends a Fallback, at any time, and the server answers with an Accept over TCP. So all attempts use one socket and one dispatcher, and
 //! the server's application sees one connection.
 
@@ -20,7 +20,6 @@ mod event;
 mod job;
 mod prepare;
 mod prover;
-mod search;
 mod server;
 
 use std::time::Instant;

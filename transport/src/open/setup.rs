@@ -6,6 +6,7 @@ use crate::{
     Address, Error, FallbackReason,
     link::{core::ConnCore, io::Io},
     proto::negotiate::Policy,
+    retry::Route,
     ucx::WorkerId,
 };
 
@@ -30,6 +31,8 @@ pub(super) struct Setup {
     pub(super) least_endpoint: Option<u16>,
     /// Why the connection uses TCP, if trying something else has shown that.
     pub(super) fallback: Option<FallbackReason>,
+    /// What the dialling side has found so far.
+    pub(super) route: Route,
     /// The error to report, whichever ends the opening: why a client was refused, or why the first address that took the connection
     /// could not serve it.
     pub(super) failure: Option<Error>,

@@ -17,6 +17,18 @@ use crate::{
 /// it stays in the socket.
 const READ: usize = 16 << 10;
 
+/// The question whether the server runs. An open connection ignores a late answer, because none of its own has this id.
+pub(super) const PING: Message = Message::Ping(0);
+
+/// Adds the answer to a Ping to an outbox. A client waits for each answer before it asks again.
+pub(super) fn answer_ping(outbox: &mut Vec<u8>, id: u64) -> Result<()> {
+    if outbox.len() > READ {
+        return Err(Error::new(ErrorKind::Protocol, "the client sends pings, and does not read the answers"));
+    }
+    outbox.extend(hello::encode(&Message::Pong(id)));
+    Ok(())
+}
+
 /// A socket that the poller watches. Whoever has it must [close](Self::close) it, or pass `source` on.
 pub(super) struct Socket {
     pub(super) stream: Arc<Stream>,
@@ -90,5 +102,17 @@ impl Socket {
             Role::Accept => "the client closed the socket during the handshake",
         };
         Err(Error::new(ErrorKind::Reset, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_answers_to_pings_are_limited() {
+        let mut outbox = vec![0; hello::ENVELOPE + hello::MAX_FIELDS_LEN];
+        let answered = (0..10_000).take_while(|id| answer_ping(&mut outbox, *id).is_ok()).count();
+        assert!(answered > 1 && outbox.len() < 2 * READ);
     }
 }

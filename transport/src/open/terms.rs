@@ -7,12 +7,15 @@ use crate::{
     config::{ConnectionConfig, DispatcherConfig, Lanes},
     event::poller::Key,
     link::{core::ConnCore, io::Io},
+    memory::per_process::PerProcess,
     open::trust::{self, Trusted},
     proto::{
         header::Credit,
-        hello::{Accept, ClientHello, LaneSets, MAX_TEXT, UcxInfo},
+        hello::{Accept, ClientHello, LaneSets, MAX_TEXT, UcxInfo, rails::with_process},
         negotiate::{Ability, Local, Policy},
+        silence,
     },
+    retry::ProcessId,
     shared::connection::MAX_DELIVERED,
     ucx,
 };
@@ -32,6 +35,12 @@ impl Terms {
     pub(crate) fn interval(self) -> Option<Duration> {
         (self.keepalive_ms > 0).then(|| Duration::from_millis(u64::from(self.keepalive_ms)))
     }
+}
+
+/// Names this process in an encoded answer to a hello, if the client with these features wants to know.
+pub(super) fn introduce(answer: Vec<u8>, client_features: u64) -> Vec<u8> {
+    static ID: PerProcess<ProcessId> = PerProcess::new(|| ProcessId(getrandom::u64().unwrap_or_default()));
+    if client_features & silence::FEATURE == 0 { answer } else { with_process(answer, *ID.get()) }
 }
 
 impl From<&ClientHello> for Terms {

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
-use crate::{FallbackReason, shm, tls::TlsInfo};
+use crate::{FallbackReason, retry::Route, shm, tls::TlsInfo};
 
 /// The transport that a connection uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct ConnectionInfo {
     pub framing: Option<&'static str>,
     /// The TLS session in which the connection was opened, with the peer's certificate.
     pub tls: Option<Arc<TlsInfo>>,
-    pub(crate) rdma_failure: Option<crate::error::RdmaFailure>,
+    pub(crate) route: Route,
 }
 
 impl ConnectionInfo {

@@ -26,10 +26,11 @@ use super::{
     resolve::Resolver,
     settings::{self, Agreement, Sources, Values},
     status, uncached,
+    verbs::lack_of_queue_pairs,
 };
 use crate::{
     config::Lanes,
-    error::{Error, FallbackReason},
+    error::{Error, ErrorKind, FallbackReason},
     lock::Mutex,
     memory::locked::Budget,
 };
@@ -100,6 +101,13 @@ impl Scope {
         let index = gids::needed_index(root, if chosen.is_empty() { usable } else { &chosen }, written)?;
         // Older versions know the settings of a device only without their prefix.
         Some((if ucx.at_least(1, 17) { "IB_GID_INDEX" } else { "GID_INDEX" }, index.to_string()))
+    }
+
+    /// Fails if UCX has found no RC on a chosen port because its card is full. The context would lack RC for good.
+    fn check_queue_pairs(&self, resources: &[UcxResource]) -> Result<(), FallbackReason> {
+        let has_rc = |port: &str| resources.iter().any(|it| it.device == port && it.transport.starts_with("rc_"));
+        let without_rc = self.ports().iter().map(|port| port.name.as_str()).filter(|port| !has_rc(port));
+        lack_of_queue_pairs(without_rc).map_or(Ok(()), |text| Err(FallbackReason::Failed(text.into())))
     }
 
     /// Fails if one of the chosen ports is not among those that UCX has `found`.
@@ -272,6 +280,7 @@ impl Context {
             // Peers could then reach more than the RDMA device.
             return Err(no_library(format!("ucx uses {other} although it was told to use rdma only")));
         }
+        scope.check_queue_pairs(&resources)?;
         scope.check(|port| resources.iter().any(|resource| resource.device == port))?;
 
         // If UCX does not print the settings of its transports, the written ones must do.
@@ -292,6 +301,21 @@ impl Context {
             Self { ucx, handle, scope, resources, for_strangers, agreement, handles, copying, ports, resolvers },
             unused,
         ))
+    }
+
+    /// Replaces the error of a worker or an endpoint that could not be made, if a card is full.
+    #[cold]
+    pub(super) fn explain(&self, error: Error) -> Error {
+        if !matches!(error.kind(), ErrorKind::Reset | ErrorKind::System) || error.ucx_status().is_none() {
+            return error;
+        }
+        self.lack_of_queue_pairs().unwrap_or(error)
+    }
+
+    /// This asks the cards, which may take some milliseconds.
+    pub(crate) fn lack_of_queue_pairs(&self) -> Option<Error> {
+        let ports = self.resources.iter().filter(|it| lanes::is_rdma(&it.transport)).map(|it| it.device.as_str());
+        lack_of_queue_pairs(ports).map(|text| Error::new(ErrorKind::Limit, text))
     }
 
     /// Has the kernel resolve the peer of each chosen port. This may block for a second.
@@ -368,6 +392,10 @@ fn not_started(
     usable: Option<Result<Vec<&str>, FallbackReason>>,
     error: &Error,
 ) -> FallbackReason {
+    if let Err(full) = scope.check_queue_pairs(&[]) {
+        return full;
+    }
+
     let lacks_rdma = scope.lanes() == Lanes::Rdma && error.ucx_status() == Some(sys::ucs_status_t::UCS_ERR_NO_DEVICE.0);
     match usable {
         Some(Err(down @ FallbackReason::Unreachable(_))) => down,

@@ -212,10 +212,11 @@ impl Worker {
     /// there.
     pub(crate) fn connect(&mut self, address: &[u8]) -> Result<EndpointId, Error> {
         let address = self.checker.check(address)?;
-        self.create("connecting to a ucx worker", false, |params| {
+        let made = self.create("connecting to a ucx worker", false, |params| {
             params.field_mask |= u64::from(sys::UCP_EP_PARAM_FIELD_REMOTE_ADDRESS);
             params.address = address.as_ptr().cast();
-        })
+        });
+        made.map_err(|error| self.context().explain(error))
     }
 
     /// Creates an endpoint. `set` fills in the destination; its pointers must stay valid during this call.

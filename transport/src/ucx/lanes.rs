@@ -21,6 +21,11 @@ pub(super) fn is_rdma(transport: &str) -> bool {
     RDMA.iter().chain([&DC]).any(|family| transport.strip_prefix(family).is_some_and(|rest| rest.starts_with('_')))
 }
 
+/// Returns true if one of some lanes, such as `sysv+rc_mlx5/mlx5_0:1`, belongs to RDMA. The names of their devices do not matter.
+pub fn has_rdma_lane(lanes: &str) -> bool {
+    lanes.split('+').any(is_rdma)
+}
+
 /// Returns true if this value of `UCX_TLS` lets UCX use a family of RDMA transports, such as `rc`.
 pub(super) fn allows(tls: &str, family: &str) -> bool {
     let (excludes, list) = tls.strip_prefix('^').map_or((false, tls), |list| (true, list));
@@ -188,6 +193,7 @@ mod tests {
     #[test]
     fn rdma_transports_are_recognised_by_their_names() {
         assert!(["rc_verbs", "rc_mlx5", "ud_verbs", "dc_mlx5"].into_iter().all(is_rdma));
+        assert!(has_rdma_lane("sysv+rc_mlx5/mlx5_0:1") && !has_rdma_lane("tcp/ib0+tcp/rc_0"));
         assert!(!["tcp", "posix", "self", "cma", "rdmacm", "rc", "udp"].into_iter().any(is_rdma));
     }
 }

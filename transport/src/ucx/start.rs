@@ -48,7 +48,7 @@ impl Start {
             if instead_of.is_some_and(|old| std::ptr::eq(old, context)) {
                 return Err(failed("the rdma ports have changed while ucx started"));
             }
-            Worker::in_context(context).map(Fresh).map_err(failed)
+            Worker::in_context(context).map(Fresh).map_err(|error| failed(context.explain(error)))
         };
         let thread = std::thread::Builder::new().name("ucrpc-ucx-start".into()).spawn(move || {
             if let Ok(made) = catch_unwind(AssertUnwindSafe(make)) {

@@ -16,6 +16,8 @@ pub(crate) struct UsablePort {
     pub(crate) prefix: u8,
     /// In Gb/s.
     pub(crate) rate: u16,
+    /// The LID of its subnet manager, or 0.
+    pub(crate) sm_lid: u16,
     pub(crate) numa_node: u8,
     /// The processors of that node. Empty if the kernel names none.
     pub(crate) cpus: Vec<RangeInclusive<usize>>,
@@ -26,6 +28,8 @@ pub(crate) struct UsablePort {
 pub(crate) struct Survey {
     /// At least one, in the order of their devices' numbers.
     pub(crate) ports: Vec<UsablePort>,
+    /// The highest rate that one of the other permitted ports shows, and at least 1. It is 0 if there is none.
+    pub(crate) dormant_rate: u16,
     /// The most ports that a connection may use.
     pub(crate) width: u8,
     /// RoCE v2 must not leave a port's subnet.
@@ -52,7 +56,8 @@ impl Survey {
 
     fn read(root: &Path, settings: &Written, subnets: &[(Ipv6Addr, u8)]) -> Result<Self, FallbackReason> {
         let states = States::read(root);
-        let mut names = states.usable(root, settings.get("UCX_NET_DEVICES").map_or("", String::as_str))?;
+        let devices = settings.get("UCX_NET_DEVICES").map_or("", String::as_str);
+        let mut names = states.usable(root, devices)?;
         names.sort_by_key(|name| name.len());
 
         let ports: Vec<_> = names.iter().filter_map(|name| UsablePort::read(root, name, settings, subnets)).collect();
@@ -60,12 +65,15 @@ impl Survey {
             return Err(FallbackReason::port_down(names[0], "without a gid: check its address, and UCX_IB_GID_INDEX"));
         }
 
+        let dormant = states.permitted(root, devices)?.into_iter().filter(|name| !names.contains(name));
+        let dormant_rate = dormant.map(|name| gids::gbit_of(root, name).max(1)).max().unwrap_or(0);
+
         let is = |name, values: &[&str]| {
             conf::of_verbs(settings, name).is_some_and(|value| values.contains(&value.to_ascii_lowercase().as_str()))
         };
         let stays_in_subnet =
             is("ROCE_LOCAL_SUBNET", &["y", "yes", "on", "1"]) || is("ROCE_REACHABILITY_MODE", &["local_subnet"]);
-        Ok(Self { ports, width: conf::rails(settings), stays_in_subnet })
+        Ok(Self { ports, dormant_rate, width: conf::rails(settings), stays_in_subnet })
     }
 }
 
@@ -89,6 +97,7 @@ impl UsablePort {
             address,
             prefix,
             rate: gids::gbit_of(root, name),
+            sm_lid: u16::from_str_radix(value("sm_lid").trim_start_matches("0x"), 16).unwrap_or(0),
             numa_node: value("../../device/numa_node").parse().unwrap_or(0),
             cpus: value("../../device/local_cpulist").split(',').filter_map(range).collect(),
         })

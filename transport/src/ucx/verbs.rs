@@ -1,12 +1,16 @@
 //! The few functions of libibverbs that this crate calls itself.
 
 use std::{
+    collections::BTreeSet,
     ffi::{CStr, c_char, c_int, c_void},
-    mem,
+    io, mem,
+    path::Path,
     ptr::NonNull,
 };
 
-/// A device, a context, a protection domain or an address handle of libibverbs.
+use super::gids::line;
+
+/// A device, a context, a protection domain, a queue or an address handle of libibverbs.
 pub(super) type Object = NonNull<c_void>;
 
 /// `struct ibv_global_route`.
@@ -41,6 +45,26 @@ struct DeviceAttr {
     after: [u8; 120],
 }
 
+/// `struct ibv_qp_init_attr`.
+#[repr(C)]
+#[derive(Default)]
+struct QpInitAttr {
+    context: Option<Object>,
+    send_cq: Option<Object>,
+    recv_cq: Option<Object>,
+    srq: Option<Object>,
+    /// The most requests in each direction, and the most pieces of each.
+    capacities: [u32; 4],
+    max_inline_data: u32,
+    qp_type: c_int,
+    sq_sig_all: c_int,
+}
+
+const IBV_QPT_RC: c_int = 2;
+
+/// The most queue pairs that a worker or an endpoint takes from one card. UCX returns those that it has got if one is missing.
+const NEEDED_PAIRS: usize = 4;
+
 /// The functions of the libibverbs that UCX has loaded.
 pub(super) struct Verbs {
     get_device_list: unsafe extern "C" fn(*mut c_int) -> Option<NonNull<Object>>,
@@ -48,6 +72,11 @@ pub(super) struct Verbs {
     get_device_name: unsafe extern "C" fn(Object) -> *const c_char,
     open_device: unsafe extern "C" fn(Object) -> Option<Object>,
     query_device: unsafe extern "C" fn(Object, *mut DeviceAttr) -> c_int,
+    dealloc_pd: unsafe extern "C" fn(Object) -> c_int,
+    create_cq: unsafe extern "C" fn(Object, c_int, Option<Object>, Option<Object>, c_int) -> Option<Object>,
+    destroy_cq: unsafe extern "C" fn(Object) -> c_int,
+    create_qp: unsafe extern "C" fn(Object, *mut QpInitAttr) -> Option<Object>,
+    destroy_qp: unsafe extern "C" fn(Object) -> c_int,
     pub(super) close_device: unsafe extern "C" fn(Object) -> c_int,
     pub(super) alloc_pd: unsafe extern "C" fn(Object) -> Option<Object>,
     pub(super) create_ah: unsafe extern "C" fn(Object, *mut AhAttr) -> Option<Object>,
@@ -77,6 +106,11 @@ impl Verbs {
                 get_device_name: function(library, c"ibv_get_device_name")?,
                 open_device: function(library, c"ibv_open_device")?,
                 query_device: function(library, c"ibv_query_device")?,
+                dealloc_pd: function(library, c"ibv_dealloc_pd")?,
+                create_cq: function(library, c"ibv_create_cq")?,
+                destroy_cq: function(library, c"ibv_destroy_cq")?,
+                create_qp: function(library, c"ibv_create_qp")?,
+                destroy_qp: function(library, c"ibv_destroy_qp")?,
                 close_device: function(library, c"ibv_close_device")?,
                 alloc_pd: function(library, c"ibv_alloc_pd")?,
                 create_ah: function(library, c"ibv_create_ah")?,
@@ -116,4 +150,49 @@ pub fn queue_pair_limit(device: &str) -> Option<u32> {
         status
     };
     attributes.max_qp.try_into().ok().filter(|_| status == 0)
+}
+
+/// Says so if the card of one of these ports refuses queue pairs. UCX reports that as an I/O error, or silently does without RC.
+#[cold]
+pub(super) fn lack_of_queue_pairs<'a>(ports: impl IntoIterator<Item = &'a str>) -> Option<String> {
+    let verbs = Verbs::find()?;
+    let devices: BTreeSet<_> = ports.into_iter().filter_map(|port| Some(port.split_once(':')?.0)).collect();
+    let device = devices.into_iter().find(|device| is_full(&verbs, device))?;
+
+    // The text also goes to the peer.
+    let host = line(Path::new("/proc/sys/kernel/hostname")).unwrap_or_else(|| "one side".into());
+    Some(format!("{device} on {host} has no queue pair left, or no memory for one: see \"Large jobs\" in docs/rdma.md"))
+}
+
+fn is_full(verbs: &Verbs, device: &str) -> bool {
+    let Some(context) = verbs.open(device) else { return false };
+    let mut pairs = Vec::new();
+    let mut refusal = None;
+
+    // SAFETY: the attributes have the layout of libibverbs. Each object is destroyed once, and before those that it was made from.
+    unsafe {
+        let domain = (verbs.alloc_pd)(context);
+        let queue = (verbs.create_cq)(context, 1, None, None, 0);
+        if let (Some(domain), Some(_)) = (domain, queue) {
+            while refusal.is_none() && pairs.len() < NEEDED_PAIRS {
+                let mut attributes = QpInitAttr {
+                    send_cq: queue,
+                    recv_cq: queue,
+                    capacities: [1; 4],
+                    qp_type: IBV_QPT_RC,
+                    ..Default::default()
+                };
+                match (verbs.create_qp)(domain, &mut attributes) {
+                    Some(pair) => pairs.push(pair),
+                    None => refusal = io::Error::last_os_error().raw_os_error(),
+                }
+            }
+        }
+
+        pairs.into_iter().for_each(|pair| _ = (verbs.destroy_qp)(pair));
+        queue.into_iter().for_each(|queue| _ = (verbs.destroy_cq)(queue));
+        domain.into_iter().for_each(|domain| _ = (verbs.dealloc_pd)(domain));
+        (verbs.close_device)(context);
+    }
+    matches!(refusal, Some(libc::ENOMEM | libc::EAGAIN | libc::ENOSPC))
 }

@@ -1,5 +1,7 @@
 //! What connections run over: on this host, and to `--peer`.
 
+use ucrpc::transport::__private::has_rdma_lane;
+
 use super::{Evidence, Finding};
 use crate::doctor::probe::{Facts, Link, Reason, ReasonKind, SHARED_MEMORY};
 
@@ -94,7 +96,7 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
                 "check that a ucrpc server runs there; docs/troubleshooting.md explains the error"
             });
     }
-    let rdma = facts.resources.iter().any(|r| r.contains("_mlx5/") || r.contains("_verbs/"));
+    let rdma = facts.resources.iter().any(|resource| has_rdma_lane(resource));
     if link.is_ucx() {
         let lanes = link.lanes.join(" + ");
         let local = link.lanes.iter().any(|lane| is_shared(lane));

@@ -174,6 +174,7 @@ impl CallState {
                 .abandon(&why, &mut self.call.options);
             return Err(why);
         }
+        picked.conn.after_request();
         // Only a hedged call has two attempts at once.
         let place = match &mut self.extended {
             Some(extended) if self.attempt.is_some() => &mut extended.hedge,

@@ -12,7 +12,6 @@
 //! | ready | idle | the connection has ended |
 //! | any | shutdown | the channel or its dispatcher is gone, or the list has dropped the server |
 
-mod breaks;
 mod connect;
 mod reconnect;
 #[cfg(test)]
@@ -25,9 +24,9 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
-use ucrpc_transport::{Address, Observer, lock::Mutex};
+use ucrpc_transport::__private::{Retry, route};
+use ucrpc_transport::{Address, Observer, Transport, lock::Mutex};
 
-use self::breaks::Breaks;
 use self::reconnect::Reconnect;
 use super::choice::Outcome;
 use super::endpoint::Endpoint;
@@ -113,7 +112,9 @@ struct Core {
     state: State,
     since: Instant,
     reconnect: Reconnect,
-    breaks: Breaks,
+    retry: Retry,
+    /// The transport of the last connection that has broken, for the log.
+    broken: Option<Transport>,
     /// In a pool, a call has the subchannel to itself. That lasts until its attempt ends, whatever happens to the connection.
     is_taken: bool,
     /// The part of the channel's queue that has all calls which wait for the next change of the state.
@@ -173,7 +174,8 @@ impl Subchannel {
             state: State::Idle(None),
             since: Instant::now(),
             reconnect: Reconnect::default(),
-            breaks: Breaks::default(),
+            retry: Retry::default(),
+            broken: None,
             is_taken: false,
             waiters: None,
             has_late_call: false,
@@ -382,7 +384,7 @@ impl Subchannel {
             conn.sender.abort();
         }
         if !matches!(why.code(), Code::ECLOSE | Code::EEOF) {
-            self.note_break(conn, &why);
+            self.note_break(conn);
         }
         let core = self.lock();
         // A call may have noticed that before, and started another dialler.
@@ -392,19 +394,16 @@ impl Subchannel {
     }
 
     /// A connection has ended although neither side wanted that.
-    pub(crate) fn note_break(&self, conn: &Conn, why: &Status) {
-        let address = &self.endpoint.address;
-        let (Address::Auto(_), Some(transport)) = (address, conn.sender.transport()) else { return };
-        let Some(pause) = self.lock().breaks.note(transport, Instant::now()) else { return };
-        log!(
-            warn, %address, %transport, %why, ?pause,
-            "connections over rdma keep breaking, so calls use tcp for a while: check the mtu and the switches of these ports"
-        );
+    pub(crate) fn note_break(&self, conn: &Conn) {
+        let (Address::Auto(_), Some(info)) = (&self.endpoint.address, conn.sender.info()) else { return };
+        let mut core = self.lock();
+        core.retry.note_break(route(info), Instant::now());
+        core.broken = route(info).is_rdma.then(|| info.transport.clone());
     }
 
-    /// For how much longer new connections avoid RDMA.
-    pub(crate) fn rdma_pause(&self) -> Option<Duration> {
-        self.lock().breaks.pause(Instant::now())
+    /// What the next handshake should know of earlier connections.
+    pub(crate) fn retry(&self) -> Retry {
+        self.lock().retry.clone()
     }
 }
 

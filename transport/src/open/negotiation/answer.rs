@@ -5,9 +5,12 @@ use std::sync::Arc;
 use super::{Agreed, Invited, Negotiation, Next, Stage, chooses_rails};
 use crate::{
     Error, FallbackReason, Result,
-    open::{setup::Cx, terms::Terms},
+    open::{
+        setup::Cx,
+        terms::{Terms, introduce},
+    },
     proto::{
-        hello::{ClientHello, Message, Reject, Want},
+        hello::{self, ClientHello, Message, Reject, Want},
         negotiate::{self, Answer, Local, Policy, RejectCode},
     },
     shared::dispatcher,
@@ -87,7 +90,7 @@ impl Negotiation {
     ) -> Result<Next> {
         let reason = cx.setup.fallback.clone().or(reason);
         let accept = local.accept_tcp(reason.as_ref(), cx.core.key.index, cx.core.key.generation);
-        self.socket.say(&Message::Accept(accept))?;
+        self.socket.say_bytes(&introduce(hello::encode(&Message::Accept(accept)), terms.supported_features))?;
         if self.shares_memory(cx) { self.share(cx, terms) } else { Ok(Next::native(terms, reason)) }
     }
 }

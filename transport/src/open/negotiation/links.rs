@@ -15,12 +15,13 @@ use crate::{
         terms::Terms,
     },
     proto::negotiate,
+    retry::Route,
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
         send::Numbering,
     },
     tcp::{Mode, ReadLimits, Reader},
-    ucx::EndpointId,
+    ucx::{EndpointId, has_rdma_lane},
 };
 
 impl Negotiation {
@@ -62,7 +63,14 @@ impl Negotiation {
         let (stream, config) = (&*self.socket.stream, &cx.core.config);
         let (peer, local) = stream.addresses();
         let reason = cx.setup.fallback.clone().or(agreed.reason.clone());
-        let avoided = (config.avoids_rdma && self.faster_possible).then(|| {
+        let route = Route {
+            is_interim: self.faster_possible || reason.as_ref().is_some_and(negotiate::may_pass),
+            shortfall: cx.setup.route.shortfall.or_else(|| reason.as_ref()?.shortfall()),
+            ..cx.setup.route
+        };
+
+        let avoidance = config.retry.as_ref().and_then(|retry| retry.avoidance(route, cx.io.now));
+        let avoided = (avoidance.is_some() && self.faster_possible).then(|| {
             FallbackReason::Unreachable(
                 "connections over rdma keep breaking, so this channel uses tcp for a while".into(),
             )
@@ -74,8 +82,8 @@ impl Negotiation {
                 Address::Mem(_) => Transport::Mem,
                 _ => Transport::Unix,
             },
-            faster_possible: self.faster_possible || reason.as_ref().is_some_and(negotiate::may_pass),
-            rdma_failure: self.rdma_failure.or_else(|| reason.as_ref().and_then(FallbackReason::rdma_failure)),
+            faster_possible: route.is_interim,
+            route,
             fallback_reason: reason.or(avoided),
             peer,
             process: PeerProcess::at(stream),
@@ -101,7 +109,8 @@ impl Negotiation {
         }
         let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
         link.ready_due = is_ready_due;
+        let route = Route { is_rdma: has_rdma_lane(&lanes), ..cx.setup.route };
         let info = opened::info(Transport::Ucx(lanes), terms.max_message, terms.max_head);
-        Step::open(Link::Ucx(Box::new(link)), ConnectionInfo { peer, local, tls, ..info }, Some(terms))
+        Step::open(Link::Ucx(Box::new(link)), ConnectionInfo { peer, local, tls, route, ..info }, Some(terms))
     }
 }

@@ -8,6 +8,7 @@ use crate::{
     open::{
         rails::Event,
         setup::{Cx, Role},
+        socket::answer_ping,
     },
     proto::{
         hello::{self, Decoded, Message, Ready, Reject},
@@ -69,6 +70,10 @@ impl Negotiation {
                 return self.wait(cx);
             }
             let (message, bytes) = match hello::decode(&self.socket.inbox) {
+                Ok(Decoded::NeedMore(_)) if matches!(self.stage, Stage::Starting(_)) => {
+                    self.socket.expect_more(cx.setup.role)?;
+                    return self.ask_for_worker(cx);
+                }
                 Ok(Decoded::NeedMore(_)) => return self.wait(cx),
                 Ok(Decoded::Message(message, used)) => (message, self.socket.inbox.split_to(used)),
                 // A client of another release goes on another way if it knows that.
@@ -95,6 +100,9 @@ impl Negotiation {
         use {Message as M, Role::*, Stage as S};
         if !matches!(message, M::Proof(_) | M::Reject(_)) {
             self.check_proven(cx)?;
+        }
+        if matches!(message, M::Challenge(_) | M::Accept(_)) && matches!(self.stage, S::Greeting) {
+            cx.setup.route.server = hello::rails::process_of(bytes);
         }
         match (cx.setup.role, mem::replace(&mut self.stage, S::Greeting), message) {
             (_, S::Greeting, M::Proof(proof)) if self.is_invited(cx) && self.proven.is_none() => {
@@ -123,6 +131,18 @@ impl Negotiation {
                 self.stage = stage;
                 match (cx.setup.role, &self.stage, message) {
                     (_, &S::Proving(proving), M::Fallback(fallback)) => self.on_fallback(cx, proving.terms, &fallback),
+                    (Accept, S::Proving(_), M::Ping(id)) => {
+                        answer_ping(&mut self.socket.outbox, id)?;
+                        self.socket.write().map(|()| Next::Wait)
+                    }
+                    (Dial, &S::Proving(mut proving), M::Pong(_)) => {
+                        proving.silence.iter_mut().for_each(|silence| silence.on_pong(Instant::now()));
+                        self.judge_silence(cx, proving)
+                    }
+                    // Only frames may follow this side's Fallback.
+                    (Accept, S::FallingBack { .. }, M::Ping(_)) | (Dial, S::FallingBack { .. }, M::Pong(_)) => {
+                        Ok(Next::Wait)
+                    }
                     (Dial, _, M::Reject(reject)) => on_reject(cx, &reject),
                     (.., other) => Err(unexpected(&other)),
                 }
@@ -144,7 +164,7 @@ impl Negotiation {
         match &self.stage {
             Stage::Greeting => self.silent_at,
             Stage::Starting(starting) => starting.until,
-            Stage::Proving(proving) => proving.until,
+            Stage::Proving(proving) => proving.silence?.next_deadline().into_iter().chain(proving.until).min(),
             Stage::Rails(rails) => rails.next_deadline(),
             _ => None,
         }
@@ -155,7 +175,7 @@ impl Negotiation {
         match self.stage {
             Stage::Starting(_) => self.ask_for_worker(cx),
             Stage::Rails(_) => self.on_rails(cx, Event::Poll),
-            Stage::Proving(proving) if is_due => self.on_late_proof(cx, proving),
+            Stage::Proving(proving) if is_due => self.judge_silence(cx, proving),
             Stage::Greeting if is_due => {
                 self.silent_at = None;
                 match cx.setup.role {

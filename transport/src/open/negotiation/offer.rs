@@ -24,14 +24,14 @@ use crate::{
         endpoint::{connect, connect_back, start_timeout, unusable},
         rails::{Client, Event, Rails, Server},
         setup::Cx,
-        terms::{Terms, ucx_info},
+        terms::{Terms, introduce, ucx_info},
     },
     proto::{
         auth::{self, Transcript, Trust},
         hello::{self, Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo, Want},
         negotiate::{self, Answer, Local, Policy, Verdict},
     },
-    ucx::WorkerId,
+    ucx::{EndpointId, WorkerId},
 };
 
 /// A worker with its description, or why there is none.
@@ -43,6 +43,13 @@ pub(super) fn nonce() -> Result<[u8; auth::LEN]> {
     getrandom::fill(&mut bytes)
         .map_err(|error| Error::new(ErrorKind::System, format!("the system provides no random numbers: {error}")))?;
     Ok(bytes)
+}
+
+/// Makes the server's endpoint if the two workers suit each other. Returns the description of ours, the endpoint and its number.
+fn meet(cx: &mut Cx<'_>, ours: Ours, response: &Response) -> Poll<Result<(UcxInfo, EndpointId, u16), FallbackReason>> {
+    let (worker, ours) = ours?;
+    negotiate::compatible(&ours, &response.ucx)?;
+    connect_back(cx, worker, response).map_ok(|(ep, number)| (ours, ep, number))
 }
 
 impl Negotiation {
@@ -59,13 +66,15 @@ impl Negotiation {
         let challenge = Challenge { nonce: nonce()?, lanes, open: *trust == Trust::Open };
 
         if chooses_rails(local.supported_features & hello.supported_features, lanes) {
-            self.socket.say_bytes(&transcript.seal_encoded(hello::rails::confirming(challenge)))?;
+            let challenge = introduce(hello::rails::confirming(challenge), hello.supported_features);
+            self.socket.say_bytes(&transcript.seal_encoded(challenge))?;
             let server = Server::new(local, transcript, self.wrong_mac(), Terms::from(hello));
             self.stage = Stage::Rails(Rails::Server(Box::new(server)));
             return Ok(Next::Wait);
         }
 
-        self.socket.say_bytes(&transcript.seal(&Message::Challenge(challenge)))?;
+        let challenge = introduce(hello::encode(&Message::Challenge(challenge)), hello.supported_features);
+        self.socket.say_bytes(&transcript.seal_encoded(challenge))?;
         self.stage = Stage::Challenged(Challenged { transcript, lanes, want: hello.want, terms: Terms::from(hello) });
         Ok(Next::Wait)
     }
@@ -102,14 +111,25 @@ impl Negotiation {
         let ours = match cx.io.worker_for_new(starting.lanes) {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
             Poll::Pending if is_late => Err(FallbackReason::still_starting()),
-            Poll::Pending => return Ok(Next::Wait),
+            Poll::Pending => {
+                cx.io.end_proof(cx.core.key);
+                return Ok(Next::Wait);
+            }
         };
         let Stage::Starting(starting) = std::mem::replace(&mut self.stage, Stage::Greeting) else {
             unreachable!("matched above")
         };
         match starting.owed {
             Owed::Response(transcript) => self.send_response(cx, transcript, ours),
-            Owed::Accept(challenged, response) => self.send_accept(cx, challenged, &response, ours),
+            Owed::Accept(challenged, response) => match meet(cx, ours, &response) {
+                Poll::Ready(Ok((ours, ep, number))) => self.send_accept(cx, challenged, ours, ep, number),
+                Poll::Ready(Err(reason)) => self.without_ucx(cx, &challenged, reason),
+                Poll::Pending if is_late => self.without_ucx(cx, &challenged, FallbackReason::too_busy()),
+                Poll::Pending => {
+                    self.stage = Stage::Starting(Starting { owed: Owed::Accept(challenged, response), ..starting });
+                    Ok(Next::Wait)
+                }
+            },
         }
     }
 
@@ -132,20 +152,14 @@ impl Negotiation {
         &mut self,
         cx: &mut Cx<'_>,
         mut challenged: Challenged,
-        response: &Response,
-        ours: Ours,
+        ours: UcxInfo,
+        ep: EndpointId,
+        number: u16,
     ) -> Result<Next> {
-        let matched = ours.and_then(|(worker, ours)| {
-            negotiate::compatible(&ours, &response.ucx)?;
-            Ok((ours, connect_back(cx, worker, response)?))
-        });
-        let (ours, (ep, number)) = match matched {
-            Ok(matched) => matched,
-            Err(reason) => return self.without_ucx(cx, &challenged, reason),
-        };
         cx.setup.engine = Some(ep.worker());
         let terms = challenged.terms;
-        self.stage = Stage::Proving(Proving { ep, terms, started: cx.io.now, until: None, has_prove: false });
+        self.stage =
+            Stage::Proving(Proving { ep, terms, started: cx.io.now, silence: None, until: None, has_prove: false });
         let accept = self.local(cx).accept_ucx(ours, number, cx.core.key.index, cx.core.key.generation);
         self.socket.say_bytes(&challenged.transcript.seal(&Message::Accept(accept))).map(|()| Next::Wait)
     }

@@ -1,24 +1,29 @@
 //! Tests the path that UCX has chosen with a short message in each direction, and falls back to TCP if that fails.
 
+use std::time::Instant;
+
 use super::{Negotiation, Next, Proving, Stage};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     link::{io::Io, ucx},
     open::{
-        endpoint::{close_endpoint, unusable},
+        endpoint::{close_endpoint, last_call, unusable},
         rails::Event,
         setup::{Cx, NO_TOKEN, Role},
+        socket::PING,
         terms::Terms,
     },
     proto::{
         header::{FrameHeader, Kind, MAX_HEADER},
         hello::{Fallback, Message, Ready},
         negotiate::{self, Policy},
+        silence::{self, Silence, Verdict},
     },
+    retry::Shortfall,
     ucx::EndpointId,
 };
 
-/// With a slow server, the proof may take so many times as long as the handshake before it. UCX needs several round trips
+/// With a slow server that takes no Ping, the proof may take so many times as long as the handshake before it. UCX needs several round trips
 /// to connect its endpoints, and each waits for a turn of the server.
 const SLOW_PROOF: u32 = 4;
 
@@ -41,8 +46,18 @@ impl Proving {
 impl Negotiation {
     /// Begins the dialling side's test of the path.
     pub(super) fn prove(&mut self, cx: &mut Cx<'_>, ep: EndpointId, terms: Terms) -> Result<Next> {
-        let until = Some(cx.io.after(cx.core.config.prove_timeout));
-        self.send_proof(cx, Proving { ep, terms, started: cx.io.now, until, has_prove: false }, Kind::Prove)
+        let config = &cx.core.config;
+        let before = cx.io.now.saturating_duration_since(cx.core.last_frame);
+        let is_slow = config.paused_connect_timeout.is_some() && before >= config.prove_timeout;
+
+        let mut counts_from = Instant::now();
+        if is_slow && cx.setup.policy == Policy::UcxRequired && terms.supported_features & silence::FEATURE == 0 {
+            counts_from += before * SLOW_PROOF - config.prove_timeout;
+        }
+
+        let silence = Some(Silence::new(config, terms.supported_features, counts_from));
+        let until = last_call(cx).map(|at| at.max(cx.io.after(config.prove_timeout)));
+        self.send_proof(cx, Proving { ep, terms, started: cx.io.now, silence, until, has_prove: false }, Kind::Prove)
     }
 
     fn send_proof(&mut self, cx: &mut Cx<'_>, proving: Proving, kind: Kind) -> Result<Next> {
@@ -61,16 +76,21 @@ impl Negotiation {
         }
     }
 
-    /// Gives UCX up, unless the server was slow before the proof and there is no TCP to fall back to. The handshake has no
-    /// message that would tell a busy server from a path that does not work.
-    pub(super) fn on_late_proof(&mut self, cx: &mut Cx<'_>, proving: Proving) -> Result<Next> {
-        let before = proving.started.saturating_duration_since(cx.core.last_frame);
-        let is_slow = cx.core.config.paused_connect_timeout.is_some() && before >= cx.core.config.prove_timeout;
-        let until = proving.started + before * SLOW_PROOF;
-        if is_slow && cx.setup.policy == Policy::UcxRequired && cx.io.now < until {
-            self.stage = Stage::Proving(Proving { until: Some(until), ..proving });
-            return Ok(Next::Wait);
+    /// Gives UCX up if the server runs and its PROVED does not come, or if the opening cannot wait any longer.
+    pub(super) fn judge_silence(&mut self, cx: &mut Cx<'_>, mut proving: Proving) -> Result<Next> {
+        let Some(silence) = &mut proving.silence else { return Ok(Next::Wait) };
+        let verdict = silence.poll(cx.io.now);
+        let is_evidence = silence.is_evidence();
+        self.stage = Stage::Proving(proving);
+
+        let has_time = proving.until.is_none_or(|until| cx.io.now < until);
+        match verdict {
+            Verdict::Wait if has_time => return Ok(Next::Wait),
+            Verdict::Ask if has_time => return self.socket.say(&PING).map(|()| Next::Wait),
+            _ if is_evidence => {}
+            _ => cx.setup.route.shortfall = Some(Shortfall::Busy),
         }
+
         let waited = cx.io.now.saturating_duration_since(proving.started).as_millis() as u64;
         self.give_up_ucx(cx, proving.terms, FallbackReason::ProofTimedOut(waited))
     }

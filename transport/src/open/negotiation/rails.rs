@@ -30,10 +30,7 @@ impl Negotiation {
         match rails.on_event(cx, &mut self.socket, event)? {
             Outcome::Wait => Ok(Next::Wait),
             Outcome::Rdma { ep, terms, is_ready_due } => Ok(Next::Ucx { ep, terms, is_ready_due }),
-            Outcome::Tcp { terms, reason, failure } => {
-                self.rdma_failure = failure;
-                Ok(Next::native(terms, Some(reason)))
-            }
+            Outcome::Tcp { terms, reason } => Ok(Next::native(terms, Some(reason))),
         }
     }
 }

@@ -1,6 +1,10 @@
 //! The client's side: it chooses the paths, judges the probes, and decides when to use TCP.
 
-use std::{sync::Arc, task::Poll, time::Instant};
+use std::{
+    sync::{Arc, MutexGuard},
+    task::Poll,
+    time::Instant,
+};
 
 use bytes::Bytes;
 
@@ -8,14 +12,16 @@ use super::{
     event::{Arrival, Event, Outcome, unexpected},
     prepare::{Preparing, Surveying},
     prover::Prover,
-    search::Search,
 };
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     link::ucx::pairing::NoEndpoint,
+    lock::Mutex,
+    memory::per_process::PerProcess,
     open::{
-        endpoint::{close_endpoint, connect, unusable},
+        endpoint::{close_endpoint, connect, last_call, unusable},
         setup::Cx,
+        socket::PING,
         terms::Terms,
     },
     proto::{
@@ -27,11 +33,33 @@ use crate::{
         negotiate::{self, Local},
         rails::{
             MAX_ATTEMPTS, Ports, Rail, Topology,
+            history::History,
             probe::{Fault, Probe, Step},
+            search::Search,
         },
+        silence::{Silence, Verdict},
     },
+    retry::{Goal, Shortfall},
     ucx::{EndpointId, Survey},
 };
+
+fn history() -> MutexGuard<'static, History> {
+    static HISTORY: PerProcess<Mutex<History>> = PerProcess::new(Mutex::default);
+    HISTORY.get().lock()
+}
+
+fn goal(cx: &Cx<'_>) -> Option<Goal> {
+    cx.core.config.retry.as_ref()?.goal
+}
+
+/// `Channel::connected` waits for a channel's first handshake, which must therefore turn to TCP if the server is too busy. The next one
+/// has time.
+fn before_channel_timeout(cx: &Cx<'_>) -> Option<Instant> {
+    let config = &cx.core.config;
+    let timeout = config.channel_timeout.filter(|_| goal(cx).is_none())?;
+    let timeout = timeout.max(config.connect_timeout).max(config.prove_timeout.saturating_mul(2));
+    cx.core.last_frame.checked_add(timeout - timeout / 5)
+}
 
 enum State {
     Surveying(Surveying),
@@ -44,7 +72,7 @@ enum State {
     Proving {
         prover: Prover,
         sent: Bytes,
-        until: Instant,
+        silence: Silence,
     },
     /// It has sent a Fallback, and waits for the Accept over TCP.
     Leaving(FallbackReason),
@@ -56,6 +84,8 @@ enum Setback {
     Final(FallbackReason),
     /// The side at this end of the rails has no worker for them.
     NoWorker(fn(&Rail) -> usize, FallbackReason),
+    /// One side's UCX has given the endpoint up, as it also does if the other has ended or paused.
+    Endpoint,
     Fault(Fault),
 }
 
@@ -68,16 +98,16 @@ pub(in crate::open) struct Client {
     search: Option<(Arc<Survey>, Search)>,
     /// How many Responses it has sent.
     attempts: u8,
-    /// No further attempt begins after this, because streams wait for the connection.
+    /// After this, a failed attempt is followed only by one that has worked before, because streams wait for the connection.
     last_start: Instant,
-    /// When to turn to TCP in any state, unless the deadline of the opening stretches.
+    /// When to turn to TCP in any state.
     last_call: Option<Instant>,
 }
 
 impl Client {
     pub(in crate::open) fn new(cx: &Cx<'_>, local: Local, transcript: Transcript, wrong_mac: FallbackReason) -> Self {
         let left = cx.setup.deadline.saturating_duration_since(cx.io.now).min(cx.core.config.connect_timeout);
-        // Nothing cuts the last attempt of a default channel short, and two failed proofs could outlast the timeout of `Channel::connected`.
+        // Two failed proofs could outlast the timeout of `Channel::connected`.
         let stretches = cx.core.config.paused_connect_timeout.is_some();
 
         Self {
@@ -88,7 +118,7 @@ impl Client {
             search: None,
             attempts: 0,
             last_start: cx.io.now + if stretches { left / 4 } else { left / 2 },
-            last_call: (!stretches).then(|| cx.io.now + (left - left / 8)),
+            last_call: last_call(cx).or_else(|| before_channel_timeout(cx)),
         }
     }
 
@@ -100,7 +130,7 @@ impl Client {
         let own = match &self.state {
             State::Surveying(surveying) => Some(surveying.until),
             State::Preparing(preparing) => Some(preparing.until),
-            State::Proving { until, .. } => Some(*until),
+            State::Proving { silence, .. } => silence.next_deadline(),
             State::Listed(..) | State::Shown(_) => None,
             State::Leaving(_) => return None,
         };
@@ -125,11 +155,17 @@ impl Client {
     }
 
     fn poll(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
+        if let State::Proving { prover, silence, .. } = &mut self.state {
+            match silence.poll(cx.io.now) {
+                Verdict::Wait => {}
+                Verdict::Ask => out.extend(hello::encode(&PING)),
+                Verdict::Lost => return Err(Setback::Fault(Fault::Lost(prover.step))),
+                Verdict::Excused => return Err(Setback::Final(FallbackReason::too_busy())),
+            }
+        }
+
         match &mut self.state {
             State::Leaving(_) => {}
-            State::Proving { prover, until, .. } if cx.io.now >= *until => {
-                return Err(Setback::Fault(Fault::Lost(prover.step)));
-            }
             _ if self.last_call.is_some_and(|at| cx.io.now >= at) => return Err(self.out_of_time(cx)),
             State::Surveying(surveying) => {
                 if let Poll::Ready((survey, ports)) = surveying.poll(cx).map_err(Setback::Final)? {
@@ -164,8 +200,13 @@ impl Client {
 
         Ok(match (&self.state, message) {
             (State::Leaving(reason), M::Other(Message::Accept(accept))) if accept.transport == Transport::Tcp => {
-                let failure = self.search.as_ref().and_then(|(_, search)| search.outlook(cx.io.now));
-                Ok(Outcome::Tcp { terms: Terms::from(&accept), reason: reason.clone(), failure })
+                Ok(Outcome::Tcp { terms: Terms::from(&accept), reason: reason.clone() })
+            }
+            (_, M::Other(Message::Pong(_))) => {
+                if let State::Proving { silence, .. } = &mut self.state {
+                    silence.on_pong(Instant::now());
+                }
+                Ok(Outcome::Wait)
             }
             (State::Listed(..) | State::Shown(_) | State::Proving { .. }, M::Failed { attempt, obstacle, reason })
                 if attempt == self.attempts =>
@@ -182,7 +223,7 @@ impl Client {
                 Err(Setback::Final(self.wrong_mac.clone()))
             }
             (State::Listed(survey, ours), M::Ports(server)) => {
-                self.search = Some((survey.clone(), Search::new(Topology { client: ours.clone(), server })));
+                self.search = Some((survey.clone(), Search::new(Topology { client: ours.clone(), server }, goal(cx))));
                 self.try_next(cx, out)
             }
             (State::Shown(ours), M::Other(Message::Accept(accept))) if accept.transport == Transport::Ucx => {
@@ -194,17 +235,18 @@ impl Client {
 
     fn try_next(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
         let Some((survey, search)) = &mut self.search else { unreachable!("attempts follow the exchange of ports") };
-        if !search.advance(cx.io.now) {
-            return Err(Setback::Final(search.reason(cx.io.now)));
+        if self.attempts >= MAX_ATTEMPTS || !search.advance(&history(), cx.io.now, cx.io.now >= self.last_start) {
+            return Err(Setback::Final(search.reason(&history(), cx.io.now)));
         }
 
-        self.state = State::Preparing(Preparing::begin(cx, survey, &search.topology, &search.current));
+        self.state = State::Preparing(Preparing::begin(cx, survey, &search.topology, &search.current().rails));
         self.poll(cx, out)
     }
 
     fn show(&mut self, out: &mut Vec<u8>, ours: UcxInfo, least_endpoint: Option<u16>) {
         let Some((_, search)) = &self.search else { unreachable!("attempts follow the exchange of ports") };
-        let attempt = RailsMessage::Attempt(Response { ucx: ours.clone(), least_endpoint }, search.current.clone());
+        let attempt =
+            RailsMessage::Attempt(Response { ucx: ours.clone(), least_endpoint }, search.current().rails.clone());
         out.extend(self.transcript.seal_encoded(attempt.encode()));
 
         self.attempts += 1;
@@ -225,8 +267,8 @@ impl Client {
             Ok(ep) => {
                 let prover = Prover::new(ep, Terms::from(accept), self.attempts);
                 let result = prover.send(cx.io, Bytes::new());
-                self.state =
-                    State::Proving { prover, sent: Bytes::new(), until: cx.io.after(cx.core.config.prove_timeout) };
+                let silence = Silence::new(&cx.core.config, accept.supported_features, Instant::now());
+                self.state = State::Proving { prover, sent: Bytes::new(), silence };
                 result.map_err(|error| self.on_error(&error))?;
             }
             // Both sides have dialled each other at once, or one of them has given a connection up.
@@ -247,7 +289,11 @@ impl Client {
         probe: Probe,
         arrival: Arrival,
     ) -> Result<Outcome, Setback> {
-        let State::Proving { prover, sent, until } = &mut self.state else { return Ok(Outcome::Wait) };
+        let State::Proving { prover, sent, silence } = &mut self.state else { return Ok(Outcome::Wait) };
+        if silence.has_failed() {
+            return Ok(Outcome::Wait);
+        }
+
         match prover.receive(cx.io, probe, arrival) {
             Ok(Some(payload)) if payload == *sent => {}
             Ok(Some(_)) => return Err(Setback::Fault(Fault::Corrupt)),
@@ -256,7 +302,11 @@ impl Client {
         }
 
         let Some(step) = prover.step.next() else {
-            self.search.iter().for_each(|(_, search)| search.note_success());
+            if let Some((_, search)) = &self.search {
+                search.note_success(&mut history(), cx.io.now);
+                cx.setup.route.grade = Some(search.current().grade());
+                cx.setup.route.shortfall = search.shortfall(&history(), cx.setup.route.grade, cx.io.now);
+            }
             out.extend(hello::encode(&Message::Ready(Ready)));
             return Ok(Outcome::Rdma { ep: prover.ep, terms: prover.terms, is_ready_due: false });
         };
@@ -264,7 +314,7 @@ impl Client {
         prover.step = step;
         *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
         let result = prover.send(cx.io, sent.clone());
-        *until = cx.io.after(cx.core.config.prove_timeout);
+        *silence = Silence::new(&cx.core.config, prover.terms.supported_features, Instant::now());
         result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
     }
 
@@ -281,48 +331,69 @@ impl Client {
             (Obstacle::Everywhere, _) | (_, State::Listed(..)) => Setback::Final(reason),
             (Obstacle::NoWorker, _) => Setback::NoWorker(end, reason),
             (Obstacle::Unresolved, _) => Setback::Fault(Fault::Unresolved),
-            (Obstacle::Endpoint, State::Proving { prover, .. }) => Setback::Fault(Fault::Lost(prover.step)),
-            (Obstacle::Endpoint, _) => Setback::Fault(Fault::Lost(Step::Short)),
+            (Obstacle::Endpoint, _) => Setback::Endpoint,
         }
     }
 
     /// If the timeouts let no probe expire, the end of the handshake counts against the path. Otherwise no connection would try another.
     fn out_of_time(&self, cx: &Cx<'_>) -> Setback {
+        let config = &cx.core.config;
+        let is_hasty = config.paused_connect_timeout.is_none() && config.prove_timeout > config.connect_timeout / 2;
         match (&self.state, &self.search) {
-            (_, Some((_, search))) if search.has_failed => Setback::Final(search.reason(cx.io.now)),
-            (State::Proving { prover, .. }, _) if cx.core.config.prove_timeout > cx.core.config.connect_timeout / 2 => {
+            (_, Some((_, search))) if search.has_failed => Setback::Final(search.reason(&history(), cx.io.now)),
+            (State::Proving { prover, silence, .. }, _) if is_hasty && silence.is_evidence() => {
                 Setback::Fault(Fault::Lost(prover.step))
             }
-            _ => Setback::Final(FallbackReason::Failed("`connect_timeout` left no time to prove an rdma path".into())),
+            _ => Setback::Final(FallbackReason::too_busy()),
         }
     }
 
     /// Ends the attempt, and begins another if there is time.
     fn on_setback(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>, setback: Setback) -> Result<Outcome, Setback> {
         self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
-        cx.setup.engine = None;
+        let worker = cx.setup.engine.take();
 
-        let search = match (setback, &mut self.search) {
+        match (setback, &mut self.search) {
             (Setback::Final(reason), _) => {
-                let (code, text) = negotiate::to_wire(&reason);
-                out.extend(hello::encode(&Message::Fallback(Fallback { code, text })));
-                self.state = State::Leaving(reason);
+                self.leave(cx, out, reason);
                 return Ok(Outcome::Wait);
             }
+            (Setback::Endpoint, _) => {
+                // UCX's own thread makes the queue pairs if the server's request arrives before its Accept.
+                if let Some(full) = worker.and_then(|id| cx.io.engine(id)?.worker.context().lack_of_queue_pairs()) {
+                    return Err(Setback::NoWorker(|rail| rail.client, unusable(&full)));
+                }
+                let State::Proving { silence, .. } = &mut self.state else {
+                    return Err(Setback::Fault(Fault::Lost(Step::Short)));
+                };
+                silence.on_failure();
+                return self.poll(cx, out);
+            }
             (Setback::NoWorker(end, reason), Some((_, search))) => {
+                log!(info, %reason, "an rdma path is passed over");
                 search.note_no_worker(end, reason);
-                search
             }
             (Setback::Fault(fault), Some((_, search))) => {
-                search.note_fault(fault, cx.io.now);
-                search
+                let finding = search.note_fault(&mut history(), fault, cx.io.now);
+                if finding.is_alarming {
+                    log!(warn, cause = %finding.text, "an rdma path is avoided for a while");
+                } else {
+                    log!(info, reason = %finding.text, "an rdma path is passed over");
+                }
             }
             (_, None) => unreachable!("attempts follow the exchange of ports"),
-        };
-
-        if self.attempts >= MAX_ATTEMPTS || search.has_failed && cx.io.now >= self.last_start {
-            return Err(Setback::Final(search.reason(cx.io.now)));
         }
         self.try_next(cx, out)
+    }
+
+    /// Turns to TCP.
+    fn leave(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>, reason: FallbackReason) {
+        if let Some((_, search)) = self.search.as_ref().filter(|_| reason.shortfall() != Some(Shortfall::Busy)) {
+            cx.setup.route.shortfall = search.shortfall(&history(), None, cx.io.now);
+        }
+
+        let (code, text) = negotiate::to_wire(&reason);
+        out.extend(hello::encode(&Message::Fallback(Fallback { code, text })));
+        self.state = State::Leaving(reason);
     }
 }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
-    error::RdmaFailure,
     open::terms::Terms,
     proto::{hello::rails::RailsMessage, rails::probe::Probe},
     ucx::{EndpointId, Rendezvous},
@@ -39,7 +38,6 @@ pub(crate) enum Outcome {
     Tcp {
         terms: Terms,
         reason: FallbackReason,
-        failure: Option<RdmaFailure>,
     },
 }
 

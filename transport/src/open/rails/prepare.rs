@@ -72,11 +72,12 @@ fn describe(survey: &Survey, turn: u16) -> Ports {
         gid: port.address.gid,
         prefix: port.prefix,
         rate: port.rate,
+        sm_lid: if port.address.kind == GidKind::InfiniBand { port.sm_lid } else { 0 },
         numa_node: port.numa_node,
         is_near: port.cpus.is_empty() || port.cpus.iter().cloned().flatten().any(may_run_on),
         stays_in_subnet: survey.stays_in_subnet && port.address.kind == GidKind::RoceV2,
     });
-    Ports { list: list.collect(), width: survey.width, turn }
+    Ports { list: list.collect(), dormant_rate: survey.dormant_rate, width: survey.width, turn }
 }
 
 /// A worker that can reach its peer without a wait, or why there is none.

@@ -12,18 +12,19 @@ use crate::{
     open::{
         endpoint::{close_endpoint, connect_back, unusable},
         setup::Cx,
+        socket::answer_ping,
         terms::Terms,
     },
     proto::{
         auth::Transcript,
         hello::{
-            self, Fallback, Message, Response,
+            self, Fallback, Message, Response, UcxInfo,
             rails::{Obstacle, RailsMessage},
         },
         negotiate::{self, Local},
         rails::{MAX_ATTEMPTS, Ports, Topology, probe::Probe},
     },
-    ucx::{EndpointId, Survey},
+    ucx::{EndpointId, Survey, WorkerId},
 };
 
 enum State {
@@ -33,6 +34,8 @@ enum State {
     /// It waits for the client's next attempt.
     Idle,
     Preparing(Preparing, Response),
+    /// It has this worker, and waits for a place for the proof.
+    Queued(WorkerId, UcxInfo, Response),
     Proving(Prover),
     /// It has sent the last probe back, and waits for the client's verdict.
     Proved(EndpointId),
@@ -106,11 +109,12 @@ impl Server {
                 let reason = negotiate::from_wire(fallback.code, &fallback.text);
                 let accept = self.local.accept_tcp(Some(&reason), cx.core.key.index, cx.core.key.generation);
                 out.extend(hello::encode(&Message::Accept(accept)));
-                return Ok(Outcome::Tcp { terms: self.terms, reason, failure: None });
+                return Ok(Outcome::Tcp { terms: self.terms, reason });
             }
             (&State::Proved(ep), M::Other(Message::Ready(_))) => {
                 return Ok(Outcome::Rdma { ep, terms: self.terms, is_ready_due: false });
             }
+            (_, M::Other(Message::Ping(id))) if self.attempts > 0 => answer_ping(out, id)?,
             (State::Challenged, M::Ports(theirs)) => {
                 if self.admit(cx, out, bytes) {
                     self.state = State::Surveying(Surveying::begin(cx), theirs);
@@ -155,9 +159,15 @@ impl Server {
             State::Preparing(preparing, response) => {
                 let Poll::Ready((worker, ours)) = preparing.poll(cx)? else { return Ok(()) };
                 negotiate::compatible_on_one_path(&ours, &response.ucx).map_err(everywhere)?;
-                let (ep, number) = connect_back(cx, worker, response).map_err(|reason| (Obstacle::NoWorker, reason))?;
 
-                let accept = self.local.accept_ucx(ours, number, cx.core.key.index, cx.core.key.generation);
+                self.state = State::Queued(worker, ours, response.clone());
+                return self.poll(cx, out);
+            }
+            State::Queued(worker, ours, response) => {
+                let Poll::Ready(made) = connect_back(cx, *worker, response) else { return Ok(()) };
+                let (ep, number) = made.map_err(|reason| (Obstacle::NoWorker, reason))?;
+
+                let accept = self.local.accept_ucx(ours.clone(), number, cx.core.key.index, cx.core.key.generation);
                 out.extend(self.transcript.seal(&Message::Accept(accept)));
                 self.state = State::Proving(Prover::new(ep, self.terms, self.attempts));
                 allow_time(cx);
@@ -192,6 +202,7 @@ impl Server {
 
     fn end_attempt(&mut self, cx: &mut Cx<'_>) {
         self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+        cx.io.end_proof(cx.core.key);
         cx.setup.engine = None;
         self.state = State::Idle;
     }

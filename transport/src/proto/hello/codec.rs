@@ -55,9 +55,13 @@ pub(super) mod field {
     pub(crate) const RAILS: u16 = 21;
     /// u8 attempt, u8 obstacle.
     pub(crate) const OBSTACLE: u16 = 22;
+    /// u16 the highest rate of a port that is not up, and for each listed port: u16 the LID of its subnet manager.
+    pub(crate) const HINTS: u16 = 23;
+    /// u64.
+    pub(crate) const PROCESS: u16 = 24;
 
     /// The highest field type. 4 and 12 were used by earlier versions.
-    pub(crate) const LAST: u16 = OBSTACLE;
+    pub(crate) const LAST: u16 = PROCESS;
 }
 
 /// Encodes `message`.
@@ -379,7 +383,7 @@ impl<'a> Fields<'a> {
         Ok(Self(known))
     }
 
-    fn get(&self, field: u16) -> Option<&'a [u8]> {
+    pub(super) fn get(&self, field: u16) -> Option<&'a [u8]> {
         self.0[usize::from(field)]
     }
 

@@ -4,9 +4,12 @@ use super::{
     Challenge, Decoded, ENVELOPE, Fallback, HelloError, Message, Response,
     codec::{self, Envelope, Fields, Writer, field},
 };
-use crate::proto::{
-    clip,
-    rails::{FEATURE, Link, MAX_PORTS, Port, Ports, Rail},
+use crate::{
+    proto::{
+        clip,
+        rails::{FEATURE, Link, MAX_PORTS, Port, Ports, Rail},
+    },
+    retry::ProcessId,
 };
 
 const PORTS: u8 = 13;
@@ -54,6 +57,9 @@ impl RailsMessage {
                 let list: Vec<_> = ports.list.iter().flat_map(encode_port).collect();
                 out = Writer::new(PORTS);
                 out.field(field::PORTS, &[&[ports.width], &ports.turn.to_le_bytes(), &list]);
+
+                let managers: Vec<_> = ports.list.iter().flat_map(|port| port.sm_lid.to_le_bytes()).collect();
+                out.field(field::HINTS, &[&ports.dormant_rate.to_le_bytes(), &managers]);
             }
             Self::Attempt(response, rails) => {
                 let rails: Vec<_> = rails.iter().flat_map(|rail| [rail.client as u8, rail.server as u8]).collect();
@@ -77,7 +83,13 @@ impl RailsMessage {
         let fields = Fields::parse(fields)?;
 
         let message = match kind {
-            PORTS => Self::Ports(decode_ports(fields.need(field::PORTS)?)?),
+            PORTS => {
+                let mut ports = decode_ports(fields.need(field::PORTS)?)?;
+                if let Some(hints) = fields.get(field::HINTS) {
+                    decode_hints(hints, &mut ports)?;
+                }
+                Self::Ports(ports)
+            }
             FAILED => {
                 let [attempt, obstacle] = fields.array(field::OBSTACLE)?;
                 let obstacle = match obstacle {
@@ -115,6 +127,18 @@ pub(crate) fn is_confirming(challenge: &[u8]) -> bool {
     features.is_ok_and(|features| u64::from_le_bytes(features) & FEATURE != 0)
 }
 
+/// Adds the server's process to its encoded answer to a hello.
+pub(crate) fn with_process(answer: Vec<u8>, process: ProcessId) -> Vec<u8> {
+    let mut out = Writer(answer);
+    out.field(field::PROCESS, &[&process.0.to_le_bytes()]);
+    out.finish()
+}
+
+pub(crate) fn process_of(answer: &[u8]) -> Option<ProcessId> {
+    let fields = Fields::parse(answer.get(ENVELOPE..)?).ok()?;
+    Some(ProcessId(u64::from_le_bytes(fields.array(field::PROCESS).ok()?)))
+}
+
 fn encode_port(port: &Port) -> Vec<u8> {
     let name = clip(&port.name, MAX_NAME).as_bytes();
     let flags = u8::from(port.is_near) * NEAR + u8::from(port.stays_in_subnet) * STAYS_IN_SUBNET;
@@ -147,13 +171,27 @@ fn decode_ports(value: &[u8]) -> Result<Ports, HelloError> {
             gid: gid.into(),
             prefix,
             rate: u16::from_le_bytes([r0, r1]),
+            sm_lid: 0,
             numa_node,
             is_near: flags & NEAR != 0,
             stays_in_subnet: flags & STAYS_IN_SUBNET != 0,
         });
         rest = after;
     }
-    Ok(Ports { list, width, turn: u16::from_le_bytes(turn) })
+    Ok(Ports { list, dormant_rate: 0, width, turn: u16::from_le_bytes(turn) })
+}
+
+fn decode_hints(value: &[u8], ports: &mut Ports) -> Result<(), HelloError> {
+    if value.len() != 2 + 2 * ports.list.len() {
+        return Err(HelloError::FieldLength { field: field::HINTS, len: value.len() });
+    }
+
+    let number = |index: usize| u16::from_le_bytes([value[2 * index], value[2 * index + 1]]);
+    ports.dormant_rate = number(0);
+    for (index, port) in ports.list.iter_mut().enumerate() {
+        port.sm_lid = number(1 + index);
+    }
+    Ok(())
 }
 
 fn decode_rails(value: &[u8]) -> Result<Vec<Rail>, HelloError> {
@@ -227,9 +265,10 @@ mod tests {
     #[test]
     fn a_confirming_challenge_is_an_ordinary_one_too() {
         let challenge = Challenge { nonce: [7; 32], lanes: Lanes::Rdma, open: false };
-        let bytes = confirming(challenge.clone());
+        let bytes = with_process(confirming(challenge.clone()), ProcessId(5));
         let plain = Message::Challenge(challenge);
 
+        assert_eq!([process_of(&bytes), process_of(&codec::encode(&plain))], [Some(ProcessId(5)), None]);
         assert!(is_confirming(&bytes) && !is_confirming(&codec::encode(&plain)));
         assert_eq!(codec::decode(&bytes), Ok(Decoded::Message(plain, bytes.len())));
     }

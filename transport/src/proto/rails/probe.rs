@@ -78,17 +78,20 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
+    /// Returns true if nothing at all has passed, as between separate networks.
+    pub(crate) fn is_total(self) -> bool {
+        matches!(self, Self::Unresolved | Self::Lost(Step::Short))
+    }
+
     /// Says what has happened `between` some ports, and what the likely cause is.
     pub(crate) fn explain(self, between: &str) -> String {
         let (symptom, advice) = match self {
             Self::Unresolved => ("there is no route or no answer to arp", "check their addresses and routes"),
             Self::Lost(Step::Short) => {
-                ("no packet passes", "check the switches and firewalls, unless a side is overloaded")
+                ("no packet passes", "if they belong to one network, check its switches and firewalls")
             }
             Self::Lost(Step::Full) => ("full packets are lost", "check the mtu of the ports and the switches"),
-            Self::Lost(Step::Read) => {
-                ("rdma reads fail", "check each rail's mtu, cables and flow control, unless a side is overloaded")
-            }
+            Self::Lost(Step::Read) => ("rdma reads fail", "check each rail's mtu, cables and flow control"),
             Self::Corrupt => ("bytes change", "check the cards and their drivers"),
         };
         format!("{symptom} {between}: {advice}")

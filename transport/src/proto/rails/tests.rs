@@ -1,9 +1,20 @@
+mod clusters;
+
 use core::net::Ipv4Addr;
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use fastrand::Rng;
 
-use super::*;
+use super::{
+    history::History,
+    probe::{Fault, Step},
+    search::Search,
+    *,
+};
+use crate::retry::Shortfall;
 
 fn roce(card: usize, address: [u8; 4]) -> Port {
     Port {
@@ -12,6 +23,7 @@ fn roce(card: usize, address: [u8; 4]) -> Port {
         gid: Ipv4Addr::from(address).to_ipv6_mapped(),
         prefix: 120,
         rate: 400,
+        sm_lid: 0,
         numa_node: 0,
         is_near: true,
         stays_in_subnet: false,
@@ -19,10 +31,10 @@ fn roce(card: usize, address: [u8; 4]) -> Port {
 }
 
 /// Two hosts whose cards are in these subnets.
-pub(crate) fn in_subnets(client: &[u8], server: &[u8]) -> Topology {
+fn in_subnets(client: &[u8], server: &[u8]) -> Topology {
     let host = |host: u8, subnets: &[u8]| {
         let port = |(card, subnet): (usize, &u8)| roce(card, [10, 0, *subnet, host + card as u8]);
-        Ports { list: subnets.iter().enumerate().map(port).collect(), width: 2, turn: 0 }
+        Ports { list: subnets.iter().enumerate().map(port).collect(), dormant_rate: 0, width: 2, turn: 0 }
     };
     Topology { client: host(1, client), server: host(101, server) }
 }
@@ -33,8 +45,11 @@ fn chosen(topology: &Topology) -> String {
     let mut all = BTreeSet::new();
     for turn in 0..8 {
         topology.server.turn = turn;
-        let paths = topology.paths();
-        let Some(path) = topology.choose(&paths.iter().collect::<Vec<_>>()) else { continue };
+        let mut search = Search::new(topology.clone(), None);
+        if !search.advance(&History::default(), Instant::now(), false) {
+            continue;
+        }
+        let path = search.current();
         all.insert(
             path.rails.iter().map(|rail| format!("{}{}", rail.client, rail.server)).collect::<Vec<_>>().join("+"),
         );
@@ -113,6 +128,7 @@ pub(crate) fn draw_host(rng: &mut Rng, host: u8, networks: &[u8]) -> (Ports, Vec
             port.link = Link::InfiniBand;
             port.gid = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, own.into());
             port.prefix = 64;
+            port.sm_lid = 1;
         }
         match rng.u8(..8) {
             0 => port.rate = 100,
@@ -123,7 +139,7 @@ pub(crate) fn draw_host(rng: &mut Rng, host: u8, networks: &[u8]) -> (Ports, Vec
         port.is_near = near == 2 || near == port.numa_node;
         list.push(port);
     }
-    (Ports { list, width: [1, 2, 2, 4][rng.usize(..4)], turn: rng.u16(..) }, plugged)
+    (Ports { list, dormant_rate: rng.u16(..), width: [1, 2, 2, 4][rng.usize(..4)], turn: rng.u16(..) }, plugged)
 }
 
 #[test]
@@ -152,11 +168,7 @@ fn a_client_finds_the_fastest_sound_rail_of_any_topology() {
             assert!(paths[..index].iter().all(|earlier| earlier.rails != *rails), "seed {seed}");
         }
 
-        let mut left: Vec<_> = paths.iter().collect();
-        while let Some(failed) = topology.choose(&left).filter(|path| !path.rails.iter().all(is_sound)) {
-            left.retain(|path| *path != failed);
-        }
-        let found = topology.choose(&left);
+        let found = paths.iter().find(|path| path.rails.iter().all(is_sound));
 
         let all =
             (0..of_client.len()).flat_map(|client| (0..of_server.len()).map(move |server| Rail { client, server }));
@@ -173,4 +185,58 @@ fn a_server_refuses_rails_that_no_client_would_choose() {
         let rails: Vec<_> = rails.iter().map(|&(client, server)| Rail { client, server }).collect();
         assert!(!topology.allows(&rails), "{rails:?}");
     }
+}
+
+/// A handshake without a channel, which has time for two attempts. Returns the rails that work, and its search.
+fn shake(
+    topology: &Topology,
+    history: &mut History,
+    now: Instant,
+    is_sound: impl Fn(&Rail) -> bool,
+) -> (Option<Vec<Rail>>, Search) {
+    let mut search = Search::new(topology.clone(), None);
+    let mut failures = 0;
+    while search.advance(history, now, failures >= 2) {
+        if search.current().rails.iter().all(&is_sound) {
+            search.note_success(history, now);
+            return (Some(search.current().rails.clone()), search);
+        }
+        search.note_fault(history, Fault::Lost(Step::Full), now);
+        failures += 1;
+    }
+    (None, search)
+}
+
+#[test]
+fn the_only_sound_rail_is_found_although_pauses_end_meanwhile() {
+    let topology = in_subnets(&[100; 4], &[100; 4]);
+    let paths = topology.paths();
+    let worst = paths.last().expect("some paths").rails[0];
+    let mut history = History::default();
+    let start = Instant::now();
+
+    let finds = |round: usize| {
+        shake(&topology, &mut history, start + Duration::from_secs(200 * round as u64), |rail| *rail == worst).0
+    };
+    assert_eq!((0..paths.len()).find_map(finds), Some(vec![worst]));
+}
+
+#[test]
+fn failed_paths_are_named_avoided_and_used_again() {
+    let topology = in_subnets(&[101, 102], &[101, 102]);
+    let history = &mut History::default();
+    let now = Instant::now();
+    let pause = Duration::from_secs(30);
+
+    for expected in [Shortfall::PathsLeft, Shortfall::Lasting(pause)] {
+        assert_eq!(shake(&topology, history, now, |_| false).1.shortfall(history, None, now), Some(expected));
+    }
+
+    let (found, search) = shake(&topology, history, now, |_| true);
+    let reason = search.reason(history, now).to_string();
+    let expected =
+        "full packets are lost between the client's mlx5_0:1 (10.0.101.1) and the server's mlx5_0:1 (10.0.101.101)";
+    assert!(found.is_none() && reason.contains(expected), "{reason}");
+
+    assert_eq!(shake(&topology, history, now + pause, |_| true).0.map(|rails| rails.len()), Some(2));
 }

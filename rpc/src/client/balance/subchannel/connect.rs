@@ -3,7 +3,7 @@
 //! On `auto://`, the first connection opens over TCP, so that the first calls need not wait for shared memory or UCX. If
 //! something faster is possible, another connection replaces it a moment later. Streams wait for that one, because they
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
-//! is enough. So is one whose RDMA did not work.
+//! is enough. So is one whose RDMA did not work, or has not got the best path. The transport's `Retry` decides when.
 //!
 //! If a stream is the first to ask, the faster connection is dialled at once, and the one over TCP only if a call runs short of time.
 
@@ -13,10 +13,9 @@ use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::{RdmaFailure, rdma_failure};
+use ucrpc_transport::__private::{Route, route};
 use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
-use super::breaks::{BROKEN, Breaks};
 use super::{Connector, Core, Picked, State, Subchannel, Upgrade};
 use crate::alarm::Alarm;
 use crate::client::connection::Conn;
@@ -24,7 +23,6 @@ use crate::client::inner::ChannelInner;
 use crate::client::plain;
 use crate::client::reader::Reader;
 use crate::client::receive_buffers::ReceiveBuffers;
-use crate::client::retry::Backoff;
 use crate::{Code, Status};
 
 /// How long the first connection has the dispatcher to itself, besides waiting for its first answer. A process that makes a
@@ -37,19 +35,15 @@ const LONG_HEAD_START: Duration = Duration::from_secs(1);
 /// In a long list, a failure to connect counts as so many, because it is the only attempt. The default pause is then 2 s.
 const ONLY_FAILURE: u32 = 8;
 
-/// The pauses between attempts to open a faster connection, if a resource is missing.
-const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(300), jitter: 0.5 };
-
-/// The same while an RDMA port is down. Such an attempt fails without a wait, so the pause does not grow.
-const PORT_DOWN: Backoff = Backoff { first: Duration::from_secs(20), max: Duration::from_secs(20), jitter: 0.2 };
-
-/// The pause before the next RDMA paths are tried.
-const NEXT_PATH: Duration = Duration::from_secs(1);
-
 impl Connector for Arc<ChannelInner> {
     fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
-        subchannel.lock().reconnect.note_dial(&self.backoff, Instant::now());
-        let tcp_first = !for_stream || subchannel.rdma_pause().is_some();
+        let now = Instant::now();
+        let mut core = subchannel.lock();
+        core.reconnect.note_dial(&self.backoff, now);
+        core.retry.adopt(Route::default());
+        let tcp_first = !for_stream || core.retry.may_avoid(now);
+        drop(core);
+
         let (config, buffers) = self.new_config(subchannel, tcp_first);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
@@ -82,8 +76,7 @@ struct Dial {
 /// One that has opened.
 struct Opened {
     dial: Dial,
-    faster_possible: bool,
-    broken: Option<RdmaFailure>,
+    route: Route,
 }
 
 impl Opened {
@@ -148,8 +141,7 @@ impl Dialler {
                 Err(cause) => cause,
             };
             if cause.code() == Code::ECONNREFUSED {
-                // The server has ended, so the path was not at fault.
-                self.lock()?.breaks = Breaks::default();
+                self.lock()?.retry.note_refusal();
             }
             failures += 1;
             self.subchannel.enter(self.lock()?, State::TransientFailure { cause: cause.clone(), retried: None });
@@ -166,43 +158,67 @@ impl Dialler {
     }
 
     /// Lets calls use a connection. If it is not the fastest possible, this dials until a faster one opens.
-    async fn publish_and_upgrade(&mut self, Opened { dial, faster_possible, broken }: Opened) -> Option<Opened> {
+    async fn publish_and_upgrade(&mut self, Opened { dial, route }: Opened) -> Option<Opened> {
         let inner = self.inner.upgrade()?;
         let conn = inner.new_conn(&self.subchannel, &dial.connection, dial.buffers);
         Reader::spawn(conn.clone(), dial.connection);
-        self.publish(inner, &conn, if faster_possible { Upgrade::Planned } else { Upgrade::None })?;
+        self.keep_order(&inner, &conn);
+        self.publish(inner, &conn, if route.is_interim { Upgrade::Planned } else { Upgrade::None })?;
+
         let mut failures = 0;
-        let mut rdma_failures = 0;
-        let mut delay = match broken {
-            Some(failure) => pause_after(failure, &mut rdma_failures),
-            None if !faster_possible => return None,
-            None if self.subchannel.is_sparing() => LONG_HEAD_START,
-            None => HEAD_START,
-        };
+        let mut delay = self.first_pause(route)?;
         loop {
             self.pause(delay).await?;
-            if let Some(pause) = self.subchannel.rdma_pause() {
-                // Streams do not wait for its end.
-                self.publish(self.inner.upgrade()?, &conn, Upgrade::None)?;
-                delay = pause;
-                continue;
-            }
-            failures += 1;
-            delay = match self.open_faster(&conn).await? {
-                Ok(new) => match new.broken {
-                    // Only a new connection can tell the application of another reason.
-                    Some(RdmaFailure::Broken(_)) if new.has_other_cause_than(&conn) => return Some(new),
-                    Some(failure) if new.faster_possible || broken.is_some() => {
-                        pause_after(failure, &mut rdma_failures)
+            delay = match self.avoidance(route) {
+                Some(pause) => pause,
+                None => match self.open_faster(&conn).await? {
+                    Ok(new) if self.lock()?.retry.prefers(new.route, new.has_other_cause_than(&conn)) => {
+                        return Some(new);
                     }
-                    None if new.faster_possible => MISSING.delay(failures),
-                    _ => return Some(new),
+                    Ok(new) => self.pause_after(new.route)?,
+                    Err(_) => {
+                        failures += 1;
+                        self.backoff(failures)?
+                    }
                 },
-                Err(_) => self.backoff(failures)?,
             };
             // Streams wait for one attempt only.
             self.publish(self.inner.upgrade()?, &conn, Upgrade::None)?;
         }
+    }
+
+    /// A channel with one connection promises the order of its calls once `Channel::connected` has returned.
+    fn keep_order(&self, inner: &ChannelInner, next: &Arc<Conn>) {
+        let has_promised = self.lock().is_some_and(|core| matches!(core.state, State::Ready(_, Upgrade::None)));
+        if let Some(current) = self.current.as_ref().filter(|_| has_promised && inner.subchannels.all.len() == 1) {
+            current.precede(next);
+        }
+    }
+
+    /// The pause before the first attempt to replace a new connection.
+    fn first_pause(&self, route: Route) -> Option<Duration> {
+        self.lock()?.retry.adopt(route);
+        if route.has_yet_to_try() {
+            return Some(if self.subchannel.is_sparing() { LONG_HEAD_START } else { HEAD_START });
+        }
+        self.pause_after(route)
+    }
+
+    fn pause_after(&self, last: Route) -> Option<Duration> {
+        self.lock()?.retry.pause_after(last, fastrand::u32(..))
+    }
+
+    /// For how much longer the channel avoids RDMA. Only a new connection shows that the server has outlived the last break.
+    fn avoidance(&self, route: Route) -> Option<Duration> {
+        let pause = self.lock()?.retry.avoidance(route, Instant::now())?;
+        let broken = self.lock()?.broken.take();
+        if let Some(transport) = broken {
+            log!(
+                warn, address = %self.subchannel.endpoint.address, %transport, ?pause,
+                "connections over rdma keep breaking, so calls use tcp for a while: check the mtu and the switches of these ports"
+            );
+        }
+        Some(pause)
     }
 
     /// Makes one attempt to replace `conn`. A long list allows only a few of them at once.
@@ -239,8 +255,10 @@ impl Dialler {
         };
         self.subchannel.lock().opening = None;
         self.inner.upgrade().inspect(|inner| inner.count_connect(faster_possible.is_ok()));
-        let broken = dial.connection.info().and_then(rdma_failure);
-        Ok(Opened { dial, faster_possible: faster_possible?, broken })
+
+        let mut route = dial.connection.info().map(route).unwrap_or_default();
+        route.is_interim = faster_possible?;
+        Ok(Opened { dial, route })
     }
 
     /// On `auto://`, replaces `dial` with a connection without ucrpc's handshake. Returns whether a faster one is possible, or `None`
@@ -339,18 +357,6 @@ impl Drop for Dialler {
         if !self.is_done && !std::thread::panicking() {
             // The dispatcher has ended.
             self.subchannel.shut_down();
-        }
-    }
-}
-
-/// The pause before the next attempt to get RDMA. `count` has the failures that make it grow.
-fn pause_after(failure: RdmaFailure, count: &mut u32) -> Duration {
-    match failure {
-        RdmaFailure::PortsDown => PORT_DOWN.delay(1),
-        RdmaFailure::PathsLeft => NEXT_PATH,
-        RdmaFailure::Broken(least) => {
-            *count += 1;
-            BROKEN.delay(*count).max(least)
         }
     }
 }

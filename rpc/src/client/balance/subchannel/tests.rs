@@ -230,9 +230,12 @@ fn a_pooled_call_that_waits_for_one_server_does_not_hold_up_calls_to_another() {
 fn a_channel_that_avoids_rdma_says_why() {
     let server = crate::Server::builder().listen("auto://127.0.0.1:0").start().unwrap();
     let (channel, _dispatcher) = build(Channel::builder(server.address()));
-    let rdma = ucrpc_transport::Transport::Ucx("rc_mlx5/mlx5_0:1".into());
+    let (other, _other_dispatcher) = build(Channel::builder(server.address()));
+    other.block_on(other.connected()).unwrap();
+    let mut rdma = route(&other.connection_infos()[0]);
+    rdma.is_rdma = true;
     for _ in 0..2 {
-        channel.inner.subchannels.all[0].lock().breaks.note(&rdma, Instant::now());
+        channel.inner.subchannels.all[0].lock().retry.note_break(rdma, Instant::now());
     }
 
     channel.block_on(channel.connected()).unwrap();
