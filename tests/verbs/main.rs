@@ -9,6 +9,7 @@ mod checks;
 mod costs;
 mod counts;
 mod hosts;
+mod paths;
 mod store;
 mod waiting;
 
@@ -23,8 +24,9 @@ fn main() -> ExitCode {
 
 fn trials() -> Vec<Trial> {
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
-    let all =
-        [bulk::trials(), checks::trials(), costs::trials(), hosts::trials(), waiting::trials()].into_iter().flatten();
+    let all = [bulk::trials(), checks::trials(), costs::trials(), hosts::trials(), paths::trials(), waiting::trials()]
+        .into_iter()
+        .flatten();
     all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
 }
 
@@ -34,6 +36,9 @@ fn run(group: &str, case: &str) {
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
+        "paths" => paths::run(case),
+        "paths-client" => runtime.block_on(paths::run_client(case)),
+        "paths-server" => runtime.block_on(paths::serve()),
         "waiting" => runtime.block_on(waiting::run(case)),
         "store" => runtime.block_on(store::serve()),
         _ => panic!("there is no group {group}"),

@@ -37,7 +37,8 @@ impl Fabric {
         if let Ok(faults) = fs::read_to_string(self.0.join("faults")) {
             return Err(format!("the card has reported faults:\n{faults}"));
         }
-        if self.sends() == 0 && !SEND_NOTHING.contains(&case) {
+        // Hosts that a case has planted have other cards, and the case checks its paths itself.
+        if self.sends() == 0 && !self.0.join("node1").exists() && !SEND_NOTHING.contains(&case) {
             return Err("nothing went over the card".to_owned());
         }
         Ok(())
