@@ -229,10 +229,12 @@ fn a_pooled_call_that_waits_for_one_server_does_not_hold_up_calls_to_another() {
 #[test]
 fn a_channel_that_avoids_rdma_says_why() {
     let server = crate::Server::builder().listen("auto://127.0.0.1:0").start().unwrap();
-    let (channel, _dispatcher) = build(Channel::builder(server.address()));
-    let (other, _other_dispatcher) = build(Channel::builder(server.address()));
-    other.block_on(other.connected()).unwrap();
-    let mut rdma = route(&other.connection_infos()[0]);
+    let (channel, dispatcher) = build(Channel::builder(server.address()));
+    let config = ucrpc_transport::ConnectionConfig::default().tcp_first(true);
+    let earlier = dispatcher.connect(server.address(), config).into_connection();
+    channel.block_on(earlier.opened()).unwrap();
+
+    let mut rdma = route(earlier.info().unwrap());
     rdma.is_rdma = true;
     for _ in 0..2 {
         channel.inner.subchannels.all[0].lock().retry.note_break(rdma, Instant::now());
