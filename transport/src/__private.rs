@@ -1,11 +1,12 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
 use std::{
+    net::TcpStream,
     os::fd::AsFd,
     pin::Pin,
     sync::{RwLockReadGuard, atomic::Ordering::Relaxed},
     task::Context,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use rustix::event::{EventfdFlags, eventfd};
@@ -20,13 +21,14 @@ pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
+pub use crate::shared::info::TcpAddresses;
 pub use crate::shared::reads::CardReads;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 pub use crate::ucx::{PortStatus, is_port_listed, queue_pair_limit, rdma_ports};
 use crate::{
-    ConnectionConfig, ConnectionInfo, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting,
-    shared::connection::Rest,
+    Address, ConnectionConfig, ConnectionInfo, Dispatcher, DispatcherConfig, Dispatchers, ListenConfig, Listener, Pool,
+    Result, Sender, Waiting, shared::connection::Rest,
 };
 
 /// Boxes the result of `make`, in the memory of a value that this thread has recycled if that fits.
@@ -57,6 +59,42 @@ pub fn is_denied_memory(pool: &Pool) -> bool {
 /// Lets a listener ask for another dispatcher when each of its own has a connection. `more` gets the number that it has.
 pub fn grow_with(listener: &Listener, more: impl Fn(usize) -> Option<Dispatcher> + Send + Sync + 'static) {
     listener.grow_with(Box::new(move |count| more(count).map(|dispatcher| dispatcher.shared)));
+}
+
+/// Makes a listener without a port, for [`adopt`]. Only the scheme of `address` has an effect.
+///
+/// # Errors
+/// If connections to such an address do not begin over TCP, or the TLS settings do not suit a server.
+pub fn listen_for_adopted(on: &Dispatchers, address: Address, config: ListenConfig) -> Result<Listener> {
+    on.listen_for_adopted(address, config)
+}
+
+/// Gives a listener of [`listen_for_adopted`] an accepted socket, from which nothing was read.
+///
+/// # Errors
+/// If the listener has stopped, or [`ListenConfig::backlog`] sockets wait already. The socket is closed then.
+pub fn adopt(listener: &Listener, socket: TcpStream) -> Result<()> {
+    listener.adopt(socket)
+}
+
+/// The addresses of the TCP socket on which a connection began, even if it has moved to shared memory.
+pub fn tcp_addresses(info: &ConnectionInfo) -> Option<TcpAddresses> {
+    info.origin.as_deref().copied().or_else(|| Some(TcpAddresses { peer: info.peer?, local: info.local? }))
+}
+
+/// As [`Dispatcher::host`]. With `spin`, the task waits as a caller does, for up to that long after its last work.
+///
+/// # Errors
+/// As [`Dispatcher::host`].
+pub fn host(dispatcher: &Dispatcher, spin: Option<Duration>) -> Result<impl Future<Output = ()> + Send + use<>> {
+    crate::driver::host::host(dispatcher.shared.clone(), spin)
+}
+
+/// Lets a [`host`] that spins run right after the current task, which must be about to return to its executor.
+pub fn resume_host(dispatcher: &Dispatcher) {
+    if let Some(handover) = crate::driver::borrow::handover(&dispatcher.shared) {
+        handover.signals().resume_host();
+    }
 }
 
 /// How many dispatchers can have a UCX worker within the process's memory and descriptors. `None` if it cannot use RDMA.

@@ -152,7 +152,7 @@ impl Dispatcher {
     /// Outside a tokio runtime with I/O enabled.
     #[doc(hidden)]
     pub fn host(&self) -> Result<impl Future<Output = ()> + Send + use<>> {
-        crate::driver::host::host(self.shared.clone())
+        crate::driver::host::host(self.shared.clone(), None)
     }
 
     /// Returns a future that is ready at `at`. Any thread may poll it.
@@ -302,6 +302,11 @@ impl Dispatchers {
     /// As `Dispatcher::listen_on`.
     pub fn listen_on(&self, socket: TcpListener, config: ListenConfig) -> Result<Listener> {
         Listener::on(self.all.to_vec(), self.placement, socket, config)
+    }
+
+    /// See [`crate::__private::listen_for_adopted`].
+    pub(crate) fn listen_for_adopted(&self, address: Address, config: ListenConfig) -> Result<Listener> {
+        Listener::adopting(&self.all, self.placement, address, config)
     }
 
     /// The dispatchers.

@@ -15,7 +15,7 @@ use crate::{
     resolve,
     shared::{
         command::Command,
-        dispatcher::Placement,
+        dispatcher::{self, Placement},
         listener::{self, CmListen, ListenSocket, ListenerShared, MorePlaces, ShmInvite, SidePlace},
     },
     tcp,
@@ -85,15 +85,54 @@ impl Listener {
                 (socket, bound)
             }
         };
-        let invite = if home.config.shared_memory { listen_for_shm(&bound, config.backlog) } else { None };
-        let shared = ListenerShared::new(bound, invite.as_ref().map(|(name, _)| *name), config, places, placement);
-        shared.is_shared.store(socket.sharing != tcp::Sharing::Nothing, Relaxed);
-        let port = socket.port();
-        home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Stream(socket) });
+        Ok(Self::start(places, placement, bound, ListenSocket::Stream(socket), config))
+    }
+
+    /// See [`crate::__private::listen_for_adopted`].
+    pub(crate) fn adopting(
+        places: &[Dispatcher],
+        placement: Placement,
+        address: Address,
+        config: ListenConfig,
+    ) -> Result<Self> {
+        if !matches!(address, Address::Auto(_) | Address::Ucx(_) | Address::Tcp(_)) {
+            return Err(Error::new(ErrorKind::Invalid, "only auto://, ucx:// and tcp:// can adopt tcp sockets"));
+        }
+        config.connection.tls.iter().try_for_each(|tls| tls.check_server(&address))?;
+
+        let places = places.iter().map(|place| place.shared.clone()).collect();
+        Ok(Self::start(places, placement, address, ListenSocket::Adopted, config))
+    }
+
+    /// Gives `socket` to the first dispatcher, and with it the Unix socket of `auto://`.
+    fn start(
+        places: Vec<Arc<dispatcher::Shared>>,
+        placement: Placement,
+        address: Address,
+        socket: ListenSocket,
+        config: ListenConfig,
+    ) -> Self {
+        let home = places[0].clone();
+        let invite = if home.config.shared_memory { listen_for_shm(&address, config.backlog) } else { None };
+        let shared = ListenerShared::new(address, invite.as_ref().map(|(name, _)| *name), config, places, placement);
+
+        let mut port = Weak::new();
+        if let ListenSocket::Stream(socket) = &socket {
+            shared.is_shared.store(socket.sharing != tcp::Sharing::Nothing, Relaxed);
+            port = socket.port();
+        }
+
+        home.command(Command::Listen { listener: shared.clone(), socket });
         if let Some((_, socket)) = invite {
             home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Shm(socket) });
         }
-        Ok(Self { shared, port })
+        Self { shared, port }
+    }
+
+    /// See [`crate::__private::adopt`].
+    pub(crate) fn adopt(&self, socket: net::TcpStream) -> Result<()> {
+        let stream = tcp::Stream::adopt(socket).map_err(|error| Error::from_io("preparing the socket", &error))?;
+        self.shared.adopt(stream)
     }
 
     /// The address that clients can use. Port 0 is replaced by the port that the system chose.

@@ -71,7 +71,7 @@ impl Listening {
     pub(crate) fn cm(&self) -> Option<&ucx::CmListener> {
         match &self.socket {
             ListenSocket::Cm(listener) => Some(listener),
-            ListenSocket::Stream(_) | ListenSocket::Shm(_) | ListenSocket::Mem => None,
+            ListenSocket::Stream(_) | ListenSocket::Shm(_) | ListenSocket::Adopted | ListenSocket::Mem => None,
         }
     }
 }
@@ -117,6 +117,11 @@ impl Core {
     pub(crate) fn drain(&mut self, shared: &Arc<ListenerShared>) {
         for key in self.listener_keys(shared) {
             let Some(listening) = self.listeners.get_mut(key) else { continue };
+            if matches!(listening.socket, ListenSocket::Adopted) {
+                listening.closes_at = Some(self.io.now);
+                self.accept(key);
+                continue;
+            }
             let (ListenSocket::Stream(listener) | ListenSocket::Shm(listener)) = &listening.socket else {
                 self.close_drained(key, shared);
                 continue;
@@ -170,7 +175,7 @@ impl Core {
                     engine.worker.close_listener(listener);
                 }
             }
-            ListenSocket::Mem => {}
+            ListenSocket::Adopted | ListenSocket::Mem => {}
         }
         self.count_listeners();
     }
@@ -185,12 +190,16 @@ impl Core {
     pub(crate) fn accept(&mut self, key: Key) {
         let mut streams = Vec::new();
         let Some(listening) = self.listeners.get_mut(key) else { return };
-        let (ListenSocket::Stream(listener) | ListenSocket::Shm(listener)) = &listening.socket else { return };
+        let listener = match &listening.socket {
+            ListenSocket::Stream(listener) | ListenSocket::Shm(listener) => Some(listener),
+            ListenSocket::Adopted => None,
+            ListenSocket::Cm(_) | ListenSocket::Mem => return,
+        };
         let shared = listening.shared.clone();
         let (mut budget, mut crowded) = (ACCEPTS_PER_TURN, false);
         let end = loop {
             // The command to drain is on its way, and clients that were sent away may be back before it.
-            if listener.sharing == Sharing::Socket && shared.drains_since().is_some() {
+            if listener.is_some_and(|listener| listener.sharing == Sharing::Socket) && shared.drains_since().is_some() {
                 break Ok(AcceptEnd::Drained);
             }
             if shared.is_full() {
@@ -206,11 +215,14 @@ impl Core {
                 }
                 shared.paused.store(false, Ordering::Release);
             }
-            let mut one = 1;
-            let end = listener.accept(&mut one, &mut |stream| {
+            let mut on_accept = |stream| {
                 shared.handshake_begins();
                 streams.push(stream);
-            });
+            };
+            let end = match listener {
+                Some(listener) => listener.accept(&mut 1, &mut on_accept),
+                None => Ok(shared.accept_adopted(on_accept)),
+            };
             budget -= 1;
             match end {
                 Ok(AcceptEnd::Budget) if budget > 0 => {}
@@ -238,13 +250,18 @@ impl Core {
         if crowded {
             self.make_way(key, &shared);
         }
+        self.distribute(&shared, streams);
+    }
+
+    /// Gives each accepted socket to a dispatcher.
+    fn distribute(&mut self, shared: &Arc<ListenerShared>, streams: Vec<Stream>) {
         if shared.invite.is_some() && !streams.is_empty() {
-            self.show_user(&shared);
+            self.show_user(shared);
         }
         for stream in streams {
             let (place, placed) = shared.place();
             if place.id == self.io.shared.id {
-                self.adopt_stream(&shared, stream, &[], placed);
+                self.adopt_stream(shared, stream, &[], placed);
             } else {
                 place.command(Command::Adopt { listener: shared.clone(), stream, ahead: Bytes::new(), placed });
             }

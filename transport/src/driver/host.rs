@@ -8,11 +8,17 @@ use std::{
     future::{poll_fn, ready},
     sync::{Arc, atomic::Ordering::Relaxed, mpsc},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use crate::{
     Error, ErrorKind, Result,
-    driver::{borrow, current::on_own_thread, lend::Lent, tokio::Input},
+    driver::{
+        borrow,
+        current::on_own_thread,
+        lend::{Hosted, Lent},
+        tokio::{Input, spend_budget},
+    },
     queue::handover::{Handover, Signals},
     shared::{command::Command, dispatcher},
 };
@@ -21,10 +27,15 @@ struct Host {
     dispatcher: Arc<dispatcher::Shared>,
     handover: Arc<Handover<Box<Lent>>>,
     input: Input,
+    /// How long it may spin after its last work.
+    spin: Option<Duration>,
 }
 
 /// See [`crate::Dispatcher::host`].
-pub(crate) fn host(dispatcher: Arc<dispatcher::Shared>) -> Result<impl Future<Output = ()> + Send> {
+pub(crate) fn host(
+    dispatcher: Arc<dispatcher::Shared>,
+    spin: Option<Duration>,
+) -> Result<impl Future<Output = ()> + Send> {
     let lends = borrow::handover(&dispatcher).cloned();
     let handover = lends.ok_or_else(|| Error::new(ErrorKind::Invalid, "the dispatcher does not lend its loop"))?;
     let ((tell, hear), id) = (mpsc::channel(), dispatcher.id);
@@ -34,12 +45,12 @@ pub(crate) fn host(dispatcher: Arc<dispatcher::Shared>) -> Result<impl Future<Ou
     })));
     let poller = hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher has stopped"))?;
     let input = poller.and_then(Input::new).map_err(|e| Error::from_io("watching the dispatcher with tokio", &e))?;
-    let host = Host { dispatcher, handover, input };
+    let mut host = Host { dispatcher, handover, input, spin };
     Ok(poll_fn(move |cx| host.poll(cx)))
 }
 
 impl Host {
-    fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // Clear the readiness before taking the edges. An edge that arrives later sets it again.
         if self.input.poll_end(cx).is_ready() {
             return Poll::Ready(());
@@ -47,10 +58,26 @@ impl Host {
         // This comes before the attempt, because the thread may fall asleep right after that has failed.
         let (handover, waiting) = (&self.handover, &self.handover.signals().waiting_host);
         waiting.register(cx.waker());
-        if borrow::may_run(&self.dispatcher) {
-            handover.borrow();
-            // The waker is taken back while the thread cannot have the loop.
-            handover.visit(|lent, _| lent.run_for_host(handover, cx.waker()).then(|| waiting.take()));
+        if !borrow::may_run(&self.dispatcher) {
+            return Poll::Pending;
+        }
+
+        handover.borrow();
+        let hosted = handover.visit(|lent, _| {
+            let hosted = lent.run_for_host(handover, cx.waker(), self.spin);
+            if hosted == Hosted::Waits {
+                // The waker is taken back while the thread cannot have the loop.
+                waiting.take();
+            }
+            hosted
+        });
+
+        if hosted == Some(Hosted::Spins) {
+            self.input.ignore();
+            // After a request, its handler, its answer and this task run in a row. tokio wakes another worker for a longer row.
+            spend_budget();
+        } else {
+            self.input.attend(cx);
         }
         Poll::Pending
     }

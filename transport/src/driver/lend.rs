@@ -5,6 +5,8 @@
 //!
 //! A loop may also have a *host*: a task of tokio that waits for its input in the thread's place (`host.rs`).
 
+mod hosted;
+
 use std::{
     cell::RefCell,
     io,
@@ -19,11 +21,12 @@ use std::{
 
 use atomic_waker::AtomicWaker;
 
+use self::hosted::HostState;
+pub(super) use self::hosted::Hosted;
 use crate::{
     WaitPolicy,
     driver::{
         core::Core,
-        sleep::Asleep,
         tasks::Tasks,
         tokio::{DeferredWakes, LoneYield, defer},
         wait::{Company, Demand, Event, Progress, Run, Step, Wait},
@@ -37,7 +40,6 @@ use crate::{
         dispatcher,
         tasks::{self, ReadyTasks, with_ready},
     },
-    turn::{TurnBudget, with_budget},
 };
 
 /// How many more turns a caller runs for work that is left when it has its answer.
@@ -45,9 +47,6 @@ const LAST_TURNS: usize = 4;
 
 /// How many batches of frames the protocols read after one turn.
 const READS_PER_TURN: usize = 8;
-
-/// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
-const HOST_TURNS: usize = 3;
 
 /// The part of a lending dispatcher that any thread may use.
 pub(crate) struct Signals {
@@ -108,7 +107,8 @@ impl Lender {
             is_watched: true,
             was_borrowed: false,
             host: None,
-            is_recalled: false,
+            host_state: HostState::Waiting,
+            has_slow_tasks: false,
             has_sent_armed: false,
         };
         Ok(Self { handover, standby, lent: Some(Box::new(lent)) })
@@ -124,7 +124,7 @@ impl Lender {
         let mut lent = self.lent.take().expect("the thread has the loop while it is awake");
         lent.host.take_if(|_| self.handover.signals().host_has_left.load(Relaxed));
         self.handover.signals().is_hosted.store(lent.host.is_some(), Relaxed);
-        lent.is_recalled = false;
+        lent.host_state = HostState::Waiting;
         lent.has_sent_armed = false;
         lent.watch(true);
         self.handover.lend(lent);
@@ -159,8 +159,9 @@ pub(crate) struct Lent {
     is_watched: bool,
     was_borrowed: bool,
     host: Option<Waker>,
-    /// The host has found work for the thread.
-    is_recalled: bool,
+    host_state: HostState,
+    /// After its last frames, a host that spins had to wait for its worker for longer than it would spin.
+    has_slow_tasks: bool,
     /// A caller has sent a frame during this sleep of the thread. The next one wakes it, so that a series leaves in batches.
     has_sent_armed: bool,
 }
@@ -230,39 +231,6 @@ impl Lent {
             self.shared.nudge();
         }
         is_taken
-    }
-
-    /// Runs the loop for its host, which is woken if it has to do so again before the next input. Returns false if it is the
-    /// thread's turn.
-    pub(super) fn run_for_host(&mut self, handover: &Handover<Box<Self>>, host: &Waker) -> bool {
-        if self.is_recalled {
-            return false;
-        }
-        if self.host.is_none() {
-            self.host = Some(host.clone());
-            handover.signals().is_hosted.store(true, Relaxed);
-        }
-        self.renew(Instant::now());
-        let Self { core, shared, ready, .. } = self;
-        let marked = Marked::new(shared, ready);
-        core.borrow_mut().wake_up_elsewhere(&Asleep { timeout: Duration::ZERO, by_timer: true }, false);
-        let is_idle = (0..HOST_TURNS).take_while(|_| !handover.is_reclaimed()).any(|_| {
-            with_budget(TurnBudget::begin);
-            let worked = turn(core, shared) != Progress::Idle;
-            shared.load.get().map(|meter| meter.end_turn(worked, core.borrow().io.now, Instant::now()));
-            !worked
-        });
-        drop(marked);
-        if is_idle && self.arm() {
-            return true;
-        }
-        self.is_recalled = needs_thread(&self.shared) || handover.is_reclaimed();
-        if self.is_recalled {
-            self.shared.wake_thread()
-        } else {
-            defer(host)
-        }
-        !self.is_recalled
     }
 
     /// Arms the sources of input. Returns false if there is work.

@@ -9,8 +9,9 @@ mod yielding;
 use std::{
     future::Future,
     io,
-    os::fd::OwnedFd,
+    os::fd::{AsRawFd, OwnedFd},
     pin::pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -22,7 +23,7 @@ use tokio::{
 pub use self::wakes::WakeBatch;
 pub(super) use self::{
     wakes::{DeferredWakes, MIN_CALLERS},
-    yielding::{LoneYield, defer},
+    yielding::{LoneYield, defer, spend_budget},
 };
 use crate::shared::tasks::LocalFuture;
 
@@ -42,21 +43,45 @@ pub(crate) fn in_same_runtime(future: impl Future<Output = ()> + 'static) -> Loc
 
 /// Registers a descriptor with tokio's reactor.
 #[allow(deprecated, reason = "its successor requires a guarantee that an owned descriptor gives anyway")]
-pub(crate) fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub(crate) fn watch<T: AsRawFd + std::borrow::Borrow<OwnedFd>>(fd: T) -> io::Result<AsyncFd<T>> {
     AsyncFd::with_interest(fd, Interest::READABLE)
 }
 
 /// A duplicate of a poller's descriptor, whose input wakes a task.
-pub(super) struct Input(AsyncFd<OwnedFd>);
+pub(super) struct Input {
+    fd: Arc<OwnedFd>,
+    /// `None` while the reactor ignores the descriptor.
+    watched: Option<AsyncFd<Arc<OwnedFd>>>,
+}
 
 impl Input {
     pub(super) fn new(poller: OwnedFd) -> io::Result<Self> {
-        watch(poller).map(Self)
+        let fd = Arc::new(poller);
+        Ok(Self { watched: Some(watch(fd.clone())?), fd })
+    }
+
+    /// Keeps input from waking the worker that sleeps in the reactor.
+    pub(super) fn ignore(&mut self) {
+        self.watched = None;
+    }
+
+    /// Undoes [`Self::ignore`]. Input that is there already wakes this task too.
+    pub(super) fn attend(&mut self, cx: &mut Context<'_>) {
+        if self.watched.is_some() {
+            return;
+        }
+
+        self.watched = watch(self.fd.clone()).ok();
+        // Without a registration, the task has to look for input itself, and tries again then.
+        if self.watched.as_ref().is_none_or(|watched| watched.poll_read_ready(cx).is_ready()) {
+            defer(cx.waker());
+        }
     }
 
     /// Forgets the input so far, and lets the next one wake this task. It is ready when the runtime ends.
     pub(super) fn poll_end(&self, cx: &mut Context<'_>) -> Poll<()> {
-        while let Ok(mut ready) = std::task::ready!(self.0.poll_read_ready(cx)) {
+        let Some(watched) = &self.watched else { return Poll::Pending };
+        while let Ok(mut ready) = std::task::ready!(watched.poll_read_ready(cx)) {
             ready.clear_ready();
         }
         Poll::Ready(())

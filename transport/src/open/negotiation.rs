@@ -38,7 +38,7 @@ use crate::{
     },
     shared::{
         dispatcher,
-        listener::{Expected, ShmInvite},
+        listener::{Expected, KnownOrigin, ShmInvite},
     },
     tcp::Stream,
     tls::{Established, TlsInfo},
@@ -87,6 +87,7 @@ pub(super) struct Invited {
     hello: ClientHello,
     bytes: Vec<u8>,
     _expected: Option<Expected>,
+    _origin: Option<KnownOrigin>,
 }
 
 pub(super) struct Challenged {

@@ -63,6 +63,7 @@ pub(super) fn info(transport: Transport, max_message: u64, max_head: u32) -> Con
         rdma_failure: None,
         faster_possible: false,
         peer: None,
+        origin: None,
         process: None,
         tls: None,
         local: None,

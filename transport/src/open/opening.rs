@@ -118,6 +118,8 @@ impl Opening {
             role,
             address,
             policy,
+            id: None,
+            origin: None,
             deadline,
             engine: None,
             least_endpoint: None,

@@ -5,7 +5,8 @@ use std::time::Instant;
 use crate::{
     Address, Error, FallbackReason,
     link::{core::ConnCore, io::Io},
-    proto::negotiate::Policy,
+    proto::{hello::OpeningId, negotiate::Policy},
+    shared::info::TcpAddresses,
     ucx::WorkerId,
 };
 
@@ -23,6 +24,10 @@ pub(super) struct Setup {
     pub(super) role: Role,
     pub(super) address: Address,
     pub(super) policy: Policy,
+    /// Set once a client has sent a hello that may lead to shared memory.
+    pub(super) id: Option<OpeningId>,
+    /// On a server's Unix socket: the TCP connection that has led here.
+    pub(super) origin: Option<Box<TcpAddresses>>,
     pub(super) deadline: Instant,
     /// The UCX worker whose address the peer knows.
     pub(super) engine: Option<WorkerId>,

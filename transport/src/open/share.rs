@@ -61,7 +61,8 @@ impl Sharing {
         let link = ShmLink::new(half, reader, bell, source, cx.io.shared.config.turn_bytes.max(1));
         let _ = cx.core.shared.direct.set(link.sending.half.clone());
         let info = opened::info(Transport::SharedMemory, terms.max_message, terms.max_head);
-        Ok(Step::open(Link::Shm(Box::new(link)), ConnectionInfo { peer, local, process, tls, ..info }, Some(terms)))
+        let info = ConnectionInfo { peer, local, process, tls, origin: cx.setup.origin.take(), ..info };
+        Ok(Step::open(Link::Shm(Box::new(link)), info, Some(terms)))
     }
 }
 

@@ -49,6 +49,10 @@ pub const INVITE: usize = 16;
 /// The bit of a field type that forbids skipping the field.
 pub const REQUIRED_FIELD: u16 = 0x8000;
 
+/// A random number that a client sends in its hello over TCP, and again on the Unix socket to which it is invited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct OpeningId(pub(crate) [u8; INVITE]);
+
 /// The transport that a client asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Want {

@@ -89,6 +89,17 @@ pub struct ConnectionInfo {
     /// The TLS session in which the connection was opened, with the peer's certificate.
     pub tls: Option<Arc<TlsInfo>>,
     pub(crate) rdma_failure: Option<crate::error::RdmaFailure>,
+    /// On a server: the TCP connection that has led to shared memory.
+    pub(crate) origin: Option<Box<TcpAddresses>>,
+}
+
+/// The two ends of a TCP connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TcpAddresses {
+    /// The other side's address.
+    pub peer: SocketAddr,
+    /// This side's address.
+    pub local: SocketAddr,
 }
 
 impl ConnectionInfo {

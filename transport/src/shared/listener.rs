@@ -1,7 +1,7 @@
 //! The state that a listener's handle shares with its dispatchers.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, VecDeque},
     fmt,
     net::SocketAddr,
     path::PathBuf,
@@ -24,11 +24,15 @@ use crate::{
     growing::Growing,
     lock::Mutex,
     memory::fork,
-    proto::{hello::INVITE, negotiate::Policy},
+    proto::{
+        hello::{INVITE, OpeningId},
+        negotiate::Policy,
+    },
     shared::{
         command::Command,
         connection::AppHalf,
         dispatcher::{self, Placement},
+        info::TcpAddresses,
         panics::guard,
         placed::{Placed, Staying},
     },
@@ -44,6 +48,8 @@ pub(crate) enum ListenSocket {
     Shm(tcp::Listener),
     /// UCX's connection manager.
     Cm(ucx::CmListener),
+    /// The application accepts TCP sockets, and [queues](ListenerShared::adopt) them.
+    Adopted,
     Mem,
 }
 
@@ -77,6 +83,10 @@ pub(crate) struct ListenerShared {
     pub(crate) address: Address,
     pub(crate) invite: Option<ShmInvite>,
     invited: Mutex<HashMap<Proof, Arc<Established>>>,
+    /// The TCP connections whose clients are on their way to shared memory. Each is in a handshake.
+    pub(crate) origins: Mutex<HashMap<OpeningId, TcpAddresses>>,
+    /// Takes the place of the kernel's accept queue, if the application accepts.
+    adopted: Mutex<VecDeque<Stream>>,
     pub(crate) config: ListenConfig,
     places: Growing<Arc<dispatcher::Shared>>,
     /// How many of the listener's connections stay on each of them.
@@ -116,6 +126,8 @@ impl ListenerShared {
             address,
             invite,
             invited: Mutex::default(),
+            origins: Mutex::default(),
+            adopted: Mutex::default(),
             config,
             staying: Growing::new(places.iter().map(|_| Staying::default()).collect::<Vec<_>>()),
             places: Growing::new(places),
@@ -226,6 +238,10 @@ impl ListenerShared {
     /// Closes the listener. It hands out no further connections.
     pub(crate) fn close(&self, error: Error) {
         let _ = self.end.set(error);
+        // After a fork, the lock may belong to a thread that is not there.
+        if !self.home().is_left_behind() {
+            self.adopted.lock().clear();
+        }
         while self.accepted.pop().is_some() {
             self.waiting.fetch_sub(1, Ordering::AcqRel);
         }
@@ -285,6 +301,30 @@ impl ListenerShared {
         Ok(ours)
     }
 
+    /// Queues a socket that the application has accepted.
+    pub(crate) fn adopt(self: &Arc<Self>, stream: Stream) -> Result<()> {
+        // Under the lock, a drain or a close either finds this socket or is seen here.
+        let mut queue = self.adopted.lock();
+        if self.drains_since().is_some() || self.end.get().is_some() {
+            return Err(Error::new(ErrorKind::Closed, "the listener has stopped"));
+        }
+        if queue.len() >= self.config.backlog.max(1) as usize {
+            return Err(Error::new(ErrorKind::Limit, "too many clients wait for their handshake: raise `backlog`"));
+        }
+        queue.push_back(stream);
+        drop(queue);
+
+        self.home().command(Command::ResumeAccept { listener: self.clone() });
+        Ok(())
+    }
+
+    /// Takes one adopted socket, as [`tcp::Listener::accept`] does with a budget of one.
+    pub(crate) fn accept_adopted(&self, on_accept: impl FnOnce(Stream)) -> tcp::AcceptEnd {
+        let Some(stream) = self.adopted.lock().pop_front() else { return tcp::AcceptEnd::Drained };
+        on_accept(stream);
+        tcp::AcceptEnd::Budget
+    }
+
     pub(crate) fn handshake_begins(&self) {
         self.pending.fetch_add(1, Ordering::AcqRel);
         self.unpark();
@@ -330,6 +370,25 @@ pub(crate) struct Expected {
 impl Drop for Expected {
     fn drop(&mut self) {
         self.listener.invited().remove(&self.digest);
+    }
+}
+
+/// While this lives, the listener knows the TCP addresses of a client that it has invited to its Unix socket.
+pub(crate) struct KnownOrigin {
+    listener: Arc<ListenerShared>,
+    id: OpeningId,
+}
+
+impl KnownOrigin {
+    pub(crate) fn new(listener: Arc<ListenerShared>, id: OpeningId, addresses: TcpAddresses) -> Self {
+        listener.origins.lock().insert(id, addresses);
+        Self { listener, id }
+    }
+}
+
+impl Drop for KnownOrigin {
+    fn drop(&mut self) {
+        self.listener.origins.lock().remove(&self.id);
     }
 }
 

@@ -69,7 +69,8 @@ impl LoneYield {
         });
     }
 
-    fn begin_full_yield(&self, now: Instant) -> bool {
+    /// Counts a yield, and returns true if it has to be `yield_now`.
+    pub(crate) fn begin_full_yield(&self, now: Instant) -> bool {
         let now = (now - self.epoch).as_micros() as u64;
         let yields = self.yields.load(Relaxed) + 1;
         let is_due = now >= self.full_yield_at.load(Relaxed) || yields >= MAX_YIELDS;
@@ -82,7 +83,8 @@ impl LoneYield {
     }
 }
 
-fn spend_budget() {
+/// Makes tokio queue the task that the current one has woken last, without notifying another worker.
+pub(crate) fn spend_budget() {
     let mut nobody = Context::from_waker(Waker::noop());
     for _ in 0..MAX_BUDGET {
         let Poll::Ready(unit) = coop::poll_proceed(&mut nobody) else { return };

@@ -15,6 +15,7 @@ use crate::{
 
 impl Negotiation {
     pub(super) fn on_hello(&mut self, cx: &mut Cx<'_>, hello: &ClientHello, bytes: &[u8]) -> Result<Next> {
+        self.recall_origin(cx, bytes);
         if self.invite_for(cx, hello).is_some() {
             self.check_supply(cx, hello.max_message);
         }
@@ -27,8 +28,9 @@ impl Negotiation {
         if let Some(invite) = invite.filter(|_| !tcp_first) {
             // Another dispatcher may get the client as soon as it has read this.
             let _expected = self.expect_client(cx);
+            let _origin = self.remember_origin(cx, bytes);
             self.socket.say(&Message::ShmInvite(invite.0))?;
-            self.stage = Stage::Invited(Invited { hello: hello.clone(), bytes: bytes.to_vec(), _expected });
+            self.stage = Stage::Invited(Invited { hello: hello.clone(), bytes: bytes.to_vec(), _expected, _origin });
             return Ok(Next::Wait);
         }
         let mut local = self.local(cx);

@@ -11,6 +11,9 @@
 //! Only a client that speaks to the server over TCP learns the random name. So it reaches the process that it has dialled,
 //! and no other one on this host, even through address translation. If that socket does not lead to shared
 //! memory, the client sends a Fallback over TCP, and the connection goes on there.
+//!
+//! Both hellos have the same random id, by which the server finds the addresses that it has seen on the TCP connection. A client
+//! therefore cannot claim an address.
 
 use std::{net::IpAddr, os::fd::AsFd, sync::Arc};
 
@@ -22,10 +25,13 @@ use crate::{
     memory::budget,
     open::{setup::Cx, socket::Socket, terms::Terms},
     proto::{
-        hello::{self, ClientHello, Fallback, Message, Want},
+        hello::{self, ClientHello, Fallback, Message, OpeningId, Want},
         negotiate::{self, FOR_NOW, SHARED_MEMORY},
     },
-    shared::listener::ShmInvite,
+    shared::{
+        info::TcpAddresses,
+        listener::{KnownOrigin, ShmInvite},
+    },
     shm,
     tcp::Stream,
     tls::Established,
@@ -70,6 +76,36 @@ impl Negotiation {
         let may = hello.supported_features & SHARED_MEMORY != 0 && hello.want == Want::Auto;
         let (_, listener) = cx.core.accepted.as_ref()?;
         listener.invite.filter(|_| may && cx.setup.fallback.is_none() && !self.shares_memory(cx))
+    }
+
+    /// Adds the opening's id to a client's hello, if that may lead to shared memory.
+    pub(super) fn with_opening_id(&self, cx: &mut Cx<'_>, hello: Vec<u8>) -> Result<Vec<u8>> {
+        if !self.may_be_invited(cx) && !self.is_invited(cx) {
+            return Ok(hello);
+        }
+
+        let id = match cx.setup.id {
+            Some(id) => id,
+            None => *cx.setup.id.insert(OpeningId(ShmInvite::new()?.0)),
+        };
+        Ok(id.append_to(hello))
+    }
+
+    /// Keeps the addresses of a client that is about to be invited.
+    pub(super) fn remember_origin(&self, cx: &Cx<'_>, hello: &[u8]) -> Option<KnownOrigin> {
+        let (_, listener) = cx.core.accepted.as_ref()?;
+        let (peer, local) = self.socket.stream.addresses();
+        Some(KnownOrigin::new(listener.clone(), OpeningId::of(hello)?, TcpAddresses { peer: peer?, local: local? }))
+    }
+
+    /// Finds those addresses, if this is the client's hello on the Unix socket.
+    pub(super) fn recall_origin(&self, cx: &mut Cx<'_>, hello: &[u8]) {
+        if !self.is_invited(cx) {
+            return;
+        }
+        if let (Some((_, listener)), Some(id)) = (&cx.core.accepted, OpeningId::of(hello)) {
+            cx.setup.origin = listener.origins.lock().remove(&id).map(Box::new);
+        }
     }
 
     pub(super) fn on_invite(&mut self, cx: &Cx<'_>, invite: ShmInvite) -> Result<Next> {

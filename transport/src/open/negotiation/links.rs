@@ -78,6 +78,7 @@ impl Negotiation {
             rdma_failure: self.rdma_failure.or_else(|| reason.as_ref().and_then(FallbackReason::rdma_failure)),
             fallback_reason: reason.or(avoided),
             peer,
+            origin: None,
             process: PeerProcess::at(stream),
             local,
             max_message: agreed.terms.map_or(config.max_message, |t| t.max_message),

@@ -33,7 +33,7 @@ impl Negotiation {
         {
             *reason = negotiate::to_wire(shortage);
         }
-        self.hello = hello::encode(&Message::ClientHello(hello));
+        self.hello = self.with_opening_id(cx, hello::encode(&Message::ClientHello(hello)))?;
         self.socket.outbox.extend_from_slice(&self.hello);
         self.silent_at = cx.core.config.answer_timeout.map(|after| cx.io.after(after));
         self.on_edge(cx)

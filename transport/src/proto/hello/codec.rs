@@ -2,8 +2,8 @@
 
 use super::{
     Accept, Challenge, ClientHello, Decoded, ENVELOPE, Fallback, HelloError, LaneSets, MAGIC, MAJOR, MAX_FIELDS,
-    MAX_FIELDS_LEN, MAX_TEXT, MAX_WORKER_ADDRESS, MINOR, Message, Offer, REQUIRED_FIELD, Ready, Reject, Response,
-    Transport, UcxInfo, Want,
+    MAX_FIELDS_LEN, MAX_TEXT, MAX_WORKER_ADDRESS, MINOR, Message, Offer, OpeningId, REQUIRED_FIELD, Ready, Reject,
+    Response, Transport, UcxInfo, Want,
 };
 use crate::{
     config::Lanes,
@@ -44,7 +44,7 @@ pub(super) mod field {
     /// 32 bytes: HMAC-SHA-256. The last field of a message that has it.
     pub(crate) const MAC: u16 = 17;
 
-    /// 16 bytes.
+    /// 16 bytes: the name of a Unix socket in an invitation, and the id of the opening in a hello.
     pub(crate) const INVITE: u16 = 18;
     /// 32 bytes.
     pub(crate) const PROOF: u16 = 19;
@@ -102,6 +102,20 @@ pub(in crate::proto) fn with_mac(message: Vec<u8>) -> Vec<u8> {
     let mut out = Writer(message);
     out.field(field::MAC, &[&[0; auth::LEN]]);
     out.finish()
+}
+
+impl OpeningId {
+    /// Adds the id to an encoded hello.
+    pub(crate) fn append_to(self, hello: Vec<u8>) -> Vec<u8> {
+        let mut out = Writer(hello);
+        out.field(field::INVITE, &[&self.0]);
+        out.finish()
+    }
+
+    /// The id in an encoded hello, if that has a valid one.
+    pub(crate) fn of(hello: &[u8]) -> Option<Self> {
+        Fields::parse(hello.get(ENVELOPE..)?).ok()?.array(field::INVITE).ok().map(Self)
+    }
 }
 
 const RDMA: u8 = 1;

@@ -1,0 +1,195 @@
+//! The turns that a [host](crate::driver::host) runs, and how it waits between them.
+//!
+//! By default, it arms the loop as soon as that is idle. A host that may spin follows [`Wait`](crate::driver::wait::Wait) instead, as
+//! a caller whose answer never comes. It leaves the loop unarmed while the other tasks of its worker run. If one of those blocks, the
+//! lease ends, and the thread wakes the host on another worker.
+
+use std::{
+    cell::RefCell,
+    sync::atomic::Ordering::Relaxed,
+    task::Waker,
+    time::{Duration, Instant},
+};
+
+use super::{Lent, Marked, Signals, needs_thread, turn};
+use crate::{
+    driver::{
+        core::Core,
+        sleep::Asleep,
+        tokio::defer,
+        wait::{Company, Event, Progress, Run, Step},
+    },
+    queue::handover::Handover,
+    shared::dispatcher,
+    turn::{TurnBudget, with_budget},
+};
+
+/// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
+const HOST_TURNS: usize = 3;
+
+/// What makes a host run the loop again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Hosted {
+    /// Input, unless it has been woken already.
+    Waits,
+    /// Its worker, after the other tasks.
+    Spins,
+    /// The thread, when that has had its turn.
+    Recalled,
+}
+
+/// How the host's last run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostState {
+    Waiting,
+    /// It has yielded during a spin.
+    Spinning,
+    /// It has read frames, and has yielded to the tasks that handle them.
+    Serving {
+        since: Instant,
+    },
+    /// It has found work for the thread.
+    Recalled,
+}
+
+impl Signals {
+    /// See [`crate::__private::resume_host`].
+    pub(crate) fn resume_host(&self) {
+        if !self.lone_yield.begin_full_yield(Instant::now()) {
+            self.waiting_host.wake();
+        }
+    }
+}
+
+impl Lent {
+    /// Runs the loop for its host, which may `spin` for so long after its last work.
+    pub(crate) fn run_for_host(
+        &mut self,
+        handover: &Handover<Box<Self>>,
+        host: &Waker,
+        spin: Option<Duration>,
+    ) -> Hosted {
+        if self.host_state == HostState::Recalled {
+            return Hosted::Recalled;
+        }
+        if self.host.is_none() {
+            self.host = Some(host.clone());
+            handover.signals().is_hosted.store(true, Relaxed);
+        }
+        let now = Instant::now();
+        self.renew(now);
+
+        let spin = spin.filter(|_| self.host_state != HostState::Waiting || handover.signals().demand.ask(|| true));
+        let is_idle = match spin {
+            Some(budget) => {
+                self.host_state = self.spin(handover, now, budget);
+                self.host_state == HostState::Waiting
+            }
+            None => self.run_until_idle(handover),
+        };
+        if is_idle && self.arm() {
+            return Hosted::Waits;
+        }
+
+        if needs_thread(&self.shared) || handover.is_reclaimed() {
+            self.host_state = HostState::Recalled;
+            self.shared.wake_thread();
+            return Hosted::Recalled;
+        }
+
+        defer(host);
+        // While slow handlers have this worker, another one should take the next requests.
+        let is_armed = self.arms_while_serving() && self.arm();
+        if is_armed || self.host_state == HostState::Waiting { Hosted::Waits } else { Hosted::Spins }
+    }
+
+    fn arms_while_serving(&self) -> bool {
+        self.has_slow_tasks && matches!(self.host_state, HostState::Serving { .. })
+    }
+
+    /// Returns false if work is left after a few turns.
+    fn run_until_idle(&mut self, handover: &Handover<Box<Self>>) -> bool {
+        let Self { core, shared, ready, .. } = self;
+        let _marked = Marked::new(shared, ready);
+        take_edges(core);
+        (0..HOST_TURNS).take_while(|_| !handover.is_reclaimed()).any(|_| timed_turn(core, shared) == Progress::Idle)
+    }
+
+    /// Runs turns until other tasks should run, or spinning is over.
+    fn spin(&mut self, handover: &Handover<Box<Self>>, began: Instant, budget: Duration) -> HostState {
+        let was_armed = self.host_state == HostState::Waiting || self.arms_while_serving();
+        let mut has_worked = self.host_state != HostState::Waiting;
+        let mut run = Run { began, budget, company: Company::Waiters, is_remote: false };
+        if let HostState::Serving { since } = self.host_state {
+            self.has_slow_tasks = began > since + budget;
+            // The worker has run its tasks, and the answers that leave now are likely to bring the next requests.
+            if self.core.borrow().has_queued_work() {
+                run.company = Company::Alone;
+            }
+        }
+
+        let Self { core, shared, ready, wait, .. } = self;
+        let _marked = Marked::new(shared, ready);
+        core.borrow_mut().io.now = began;
+        core.borrow_mut().io.set_sleeps_at_once(false);
+        if was_armed {
+            take_edges(core);
+        }
+
+        let now = || {
+            let now = Instant::now();
+            core.borrow_mut().io.now = now;
+            now
+        };
+        let new_bytes = || core.borrow_mut().io.take_new_rdma_bytes();
+        loop {
+            let progress = timed_turn(core, shared);
+            has_worked |= progress != Progress::Idle;
+            if !has_worked {
+                return HostState::Waiting;
+            }
+            if needs_thread(shared) || handover.is_reclaimed() {
+                return HostState::Spinning;
+            }
+            if progress != Progress::Idle && wait.is_spinning() {
+                shared.counters.spin_hits.add(1);
+            }
+
+            let turned =
+                Event::Turned { progress, is_answered: false, peer_needs_core: core.borrow().io.peer_needs_core };
+            let mut step = wait.next(&run, turned, now, new_bytes);
+            if step == Step::OfferCore {
+                std::thread::yield_now();
+                step = wait.next(&run, Event::OfferedCore, now, new_bytes);
+            }
+
+            match step {
+                Step::Turn | Step::OfferCore => {}
+                Step::Leave(_) if progress == Progress::Read => {
+                    return HostState::Serving { since: core.borrow().io.now };
+                }
+                Step::Leave(_) => return HostState::Spinning,
+                Step::GiveBack { pause } => {
+                    handover.signals().demand.pause(pause);
+                    return HostState::Waiting;
+                }
+            }
+        }
+    }
+}
+
+/// Ends the sleep of an armed loop.
+fn take_edges(core: &RefCell<Core>) {
+    core.borrow_mut().wake_up_elsewhere(&Asleep { timeout: Duration::ZERO, by_timer: true }, false);
+}
+
+/// Runs a turn in which handlers may run.
+#[inline]
+fn timed_turn(core: &RefCell<Core>, shared: &dispatcher::Shared) -> Progress {
+    with_budget(TurnBudget::begin);
+    let progress = turn(core, shared);
+    if let Some(meter) = shared.load.get() {
+        meter.end_turn(progress != Progress::Idle, core.borrow().io.now, Instant::now());
+    }
+    progress
+}
