@@ -12,7 +12,7 @@ mod deadlines;
 mod inner;
 pub(crate) mod interceptor;
 mod mailbox;
-mod open_stream;
+pub(crate) mod open_stream;
 mod plain;
 mod reader;
 mod receive_buffers;

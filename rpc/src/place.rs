@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use ucrpc_transport::__private::{PerProcess, spawn_with_pool};
+use ucrpc_transport::__private::{PerProcess, listen_for_adopted, spawn_with_pool};
 use ucrpc_transport::{
     Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, Error, ErrorKind, ListenConfig,
     Listener, Placement, Result, WaitPolicy, lock::Mutex,
@@ -91,6 +91,10 @@ impl Place {
         self.0.listen_on(socket, config)
     }
 
+    pub(crate) fn listen_for_adopted(&self, address: Address, config: ListenConfig) -> Result<Listener> {
+        listen_for_adopted(&self.0, address, config)
+    }
+
     /// One of the dispatchers, at random.
     pub fn any(&self) -> &Dispatcher {
         &self.all()[fastrand::usize(..self.all().len())]
@@ -146,7 +150,11 @@ pub(crate) fn may_use_ucx() -> bool {
 
 /// The configuration of a default set, with the wait policy that `UCRPC_WAIT` names.
 fn default_config(name: &str) -> Result<DispatcherConfig> {
-    let wait = match std::env::var_os("UCRPC_WAIT").unwrap_or_default() {
+    Ok(DispatcherConfig::default().name(name).wait(default_wait_policy()?))
+}
+
+pub(crate) fn default_wait_policy() -> Result<WaitPolicy> {
+    Ok(match std::env::var_os("UCRPC_WAIT").unwrap_or_default() {
         text if text.is_empty() || text == "adaptive" => WaitPolicy::default(),
         text if text == "busy" => WaitPolicy::Busy,
         text if text == "event" => WaitPolicy::Event,
@@ -154,8 +162,7 @@ fn default_config(name: &str) -> Result<DispatcherConfig> {
             let mistake = format!("UCRPC_WAIT must be adaptive, busy or event, not {text:?}");
             return Err(Error::new(ErrorKind::Invalid, mistake));
         }
-    };
-    Ok(DispatcherConfig::default().name(name).wait(wait))
+    })
 }
 
 /// A dispatcher for concurrent servers, and the one of [`Place::process`] whose pool and wait policy it has.

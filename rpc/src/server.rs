@@ -34,6 +34,7 @@ mod spread;
 mod stats;
 mod stopwatch;
 mod traced;
+pub(crate) mod tunnel;
 mod turn_queue;
 mod turns;
 mod unpack;

@@ -10,6 +10,7 @@ mod framer;
 mod host;
 mod outbox;
 mod parts;
+mod pushed;
 mod reading;
 mod received;
 mod receiving;
@@ -26,5 +27,6 @@ pub(crate) use self::parts::{
     PROBE_ID, connection_config, decode_frame, decode_head, decode_head_inline, split_payload, too_large,
     transport_name,
 };
+pub(crate) use self::pushed::is_pushed;
 pub(crate) use self::receiving::Next;
 pub(crate) use self::state::StreamEnd;

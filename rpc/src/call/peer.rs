@@ -17,15 +17,25 @@ pub struct Peer {
     identity: Option<Identity>,
     connection: Option<Observer>,
     server: Option<Arc<Life>>,
+    /// What a session of brpc's protocol shares with its handlers. Its type belongs to a layer above.
+    session: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Peer {
     /// Nobody: no server carries the call.
-    pub(super) const NONE: &'static Self = &Self { identity: None, connection: None, server: None };
+    pub(super) const NONE: &'static Self = &Self { identity: None, connection: None, server: None, session: None };
 
     /// The client at the other end of a server's connection.
     pub(crate) fn new(server: &Arc<Life>, connection: &Sender) -> Self {
-        Self { identity: None, connection: Some(connection.observer()), server: Some(server.clone()) }
+        Self { identity: None, connection: Some(connection.observer()), server: Some(server.clone()), session: None }
+    }
+
+    pub(crate) fn with_session(self, session: impl Any + Send + Sync) -> Self {
+        Self { session: Some(Arc::new(session)), ..self }
+    }
+
+    pub(crate) fn session<T: Any>(&self) -> Option<&T> {
+        self.session.as_ref()?.downcast_ref()
     }
 
     /// A client with an identity and no connection, for tests.

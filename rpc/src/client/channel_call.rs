@@ -17,7 +17,7 @@ use super::mailbox::Mailbox;
 use crate::Status;
 use crate::call::RawResponse;
 use crate::moves::fill;
-use crate::streams::StreamCore;
+use crate::streams::Owner;
 
 thread_local! {
     /// The empty boxes of ended calls. A future is moved several times, and taking a box costs less than moving the state.
@@ -76,7 +76,7 @@ impl ChannelCall {
     }
 
     /// Takes the stream that was opened, after the call has succeeded.
-    pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
+    pub(super) fn take_stream(&mut self) -> Option<Owner> {
         self.state()?.take_stream()
     }
 

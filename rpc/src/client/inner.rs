@@ -101,8 +101,8 @@ impl ChannelInner {
         connection: &Connection,
         buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
-        let streams =
-            Streams::new(connection.sender(), self.sides(on, connection, &buffers), self.limits, self.max_streams);
+        let sides = self.sides(on, connection, &buffers);
+        let streams = Streams::new(connection.sender(), sides, self.limits, self.max_streams, self.streaming);
         Conn::new(on, connection, streams, self.max_message, self.connection.linger, buffers, self.counters.clone())
     }
 

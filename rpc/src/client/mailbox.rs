@@ -7,6 +7,7 @@ use ucrpc_transport::__private;
 
 use crate::Status;
 use crate::call::Decoded;
+use crate::streams::Owner;
 
 /// The answer to an attempt.
 // A tag of its own is quicker to read than one that hides in a field.
@@ -19,6 +20,8 @@ pub(super) enum Answer {
     Decoded(Result<Decoded, Status>),
     /// A head and a body, compressed or with a checksum. The caller decodes them on its own thread.
     Packed(Bytes, Bytes),
+    /// The same, and the stream that the server has pushed with it.
+    Pushed(Bytes, Bytes, Owner),
     /// The connection ended.
     Lost(Status),
 }

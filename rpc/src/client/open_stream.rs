@@ -41,9 +41,31 @@ impl Future for OpenStream {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.call).poll(cx))?;
-        let stream = self.call.take_stream().map(ByteStream::new).filter(|_| response.stream.is_some());
+        let stream = self.call.take_stream().map(ByteStream::owned).filter(|_| response.stream.is_some());
         let refused = || Status::new(Code::EREQUEST, "the server did not accept the stream");
         Poll::Ready(Ok((response, stream.ok_or_else(refused)?)))
+    }
+}
+
+/// Makes an ordinary call, whose handler may [`accept`](crate::__private::tunnel::accept) a stream. That has the channel's limits for
+/// methods that are declared with `stream`, and no deadline.
+pub fn offer(channel: &Channel, call: RawCall) -> Offer {
+    Offer { call: ChannelCall::start(channel.inner.clone(), call, None) }
+}
+
+/// A call that returns its response, and a stream if the server wants one.
+#[derive(Debug)]
+#[must_use = "dropping it cancels the call"]
+pub struct Offer {
+    call: ChannelCall,
+}
+
+impl Future for Offer {
+    type Output = Result<(RawResponse, Option<ByteStream>), Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let response = ready!(Pin::new(&mut self.call).poll(cx))?;
+        Poll::Ready(Ok((response, self.call.take_stream().map(ByteStream::owned))))
     }
 }
 

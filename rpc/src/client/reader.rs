@@ -19,7 +19,7 @@ use super::send_queue::Lane;
 use crate::alarm::{Alarm, until};
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, is_control};
-use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, split_payload};
+use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, is_pushed, split_payload};
 use crate::wire::{Incoming, Layout, Meta, PlainResponse, PlainStreamFrame, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
 
@@ -289,6 +289,7 @@ impl Conn {
             Incoming::Refused(refused) => {
                 answers.deliver(self);
                 let status = refused.to_status(Code::ERESPONSE, "response", "client", &self.dispatcher);
+                self.refuse_pushed(meta.stream_settings.as_ref());
                 match &refused.stream {
                     Some(stream) => {
                         self.streams.refuse(stream, status).into_iter().for_each(|end| self.on_opening_end(end, len))
@@ -328,7 +329,9 @@ impl Conn {
             }
             return;
         }
-        let answer = if meta.compress_type == 0 && meta.checksum_type == 0 {
+        let answer = if let Some(settings) = meta.stream_settings.as_ref().filter(|settings| is_pushed(settings)) {
+            self.take_pushed(settings, head.clone(), body)
+        } else if meta.compress_type == 0 && meta.checksum_type == 0 {
             let (message, attachment) = split_payload(head.clone(), body, layout);
             Answer::Decoded(decode_parts(meta, message, self.receive_buffers.copy_in(id, attachment), self.max_message))
         } else if body.len() == layout.body_len as usize {
@@ -346,6 +349,7 @@ impl Conn {
         let decoded = match decode_head(head, len, &self.limits, &mut meta) {
             Ok(Incoming::Call(layout)) => {
                 self.note(&meta);
+                self.refuse_pushed(meta.stream_settings.as_ref());
                 let message = head.slice(layout.message_at()..);
                 decode_parts(&meta, message, Bytes::new(), self.max_message)
             }

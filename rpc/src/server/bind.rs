@@ -12,12 +12,15 @@ use crate::place::Place;
 pub(super) enum Bind {
     Address(Address),
     Socket(TcpListener),
+    /// The application accepts the sockets.
+    Adopted(Address),
 }
 
 impl Bind {
     pub(super) fn listen(self, place: &Place, config: ListenConfig) -> Result<Listener> {
         match self {
             Self::Address(address) => place.listen(&address, config),
+            Self::Adopted(address) => place.listen_for_adopted(address, config),
             Self::Socket(socket) => {
                 // An inherited descriptor can be anything, whatever its type says.
                 if socket.local_addr().is_err() || socket_acceptconn(&socket) != Ok(true) {

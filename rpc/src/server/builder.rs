@@ -79,6 +79,8 @@ pub struct ServerBuilder {
     are_all_blocking: bool,
     blocking: Vec<(&'static str, MethodId)>,
     wait_policy: Option<WaitPolicy>,
+    /// The tasks of `runtime` may spin.
+    waits_as_caller: bool,
     listen: ListenConfig,
     protocols: Protocols,
     /// Those of the other protocols.
@@ -119,6 +121,7 @@ impl Server {
             are_all_blocking: false,
             blocking: Vec::new(),
             wait_policy: None,
+            waits_as_caller: false,
             listen: ListenConfig::default(),
             protocols: Vec::new(),
             framers: Vec::new(),
@@ -309,6 +312,7 @@ impl ServerBuilder {
         let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
         self.listen.reuse_port |= self.reuse_port;
         let config = self.listen.connection(connection.tls(inner.tls.clone()));
+        let adopting = self.binds.iter().position(|bind| matches!(bind, Bind::Adopted(_)));
         // Bind all addresses before serving any.
         let listen = |bind: Bind| bind.listen(&place, config.clone());
         let listeners = self.binds.into_iter().map(listen).collect::<Result<Vec<_>, _>>()?;
@@ -320,7 +324,7 @@ impl ServerBuilder {
         }
         crate::nested::prepare();
         watchdog::include(self.descriptors);
-        let server = Server::accept_on(listeners, &self.protocols, inner, place);
+        let server = Server::accept_on(listeners, adopting, &self.protocols, inner, place);
         if let Some(background) = background {
             let (monitor, on) = (server.own_monitor(), background.clone());
             background.spawn_task(move || monitor.keep_history(on));

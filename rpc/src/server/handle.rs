@@ -1,12 +1,13 @@
 //! The handle of a running server, and the tasks that accept its connections.
 
+use std::net::TcpStream;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Address, ConnectionInfo, ErrorKind, Listener, lock::Mutex};
+use ucrpc_transport::{__private::adopt, Address, ConnectionInfo, Error, ErrorKind, Listener, lock::Mutex};
 
 use super::monitor::Monitor;
 use super::protocol::{self, Protocols};
@@ -33,6 +34,8 @@ pub struct Server {
     addresses: Vec<Address>,
     place: Place,
     listeners: Vec<Arc<Listening>>,
+    /// The index of the listener for sockets that the application has accepted.
+    adopting: Option<usize>,
     /// Each monitor that the application has holds a clone.
     lent: Arc<()>,
 }
@@ -41,19 +44,29 @@ impl Server {
     /// Begins to serve the connections of `listeners`.
     pub(super) fn accept_on(
         listeners: Vec<Listener>,
+        adopting: Option<usize>,
         protocols: &Protocols,
         inner: Arc<ServerInner>,
         place: Place,
     ) -> Self {
         let addresses = listeners.iter().map(|listener| listener.local_address().clone()).collect();
         let listeners = listeners.into_iter().map(|listener| Arc::new(Mutex::new(Some(listener)))).collect();
-        let server = Self { inner, addresses, place, listeners, lent: Arc::default() };
+        let server = Self { inner, addresses, place, listeners, adopting, lent: Arc::default() };
         for listener in &server.listeners {
             let (ticket, monitor, listener) = (server.inner.life.enroll(), server.own_monitor(), listener.clone());
             let protocols = protocols.clone();
             server.place.home().spawn_task(move || accept(monitor, protocols, ticket, listener));
         }
         server
+    }
+
+    /// See [`crate::__private::tunnel::adopt`].
+    pub(crate) fn adopt(&self, socket: TcpStream) -> Result<(), Error> {
+        let index = self.adopting.ok_or_else(|| Error::new(ErrorKind::Invalid, "the server adopts no sockets"))?;
+        match &*self.listeners[index].lock() {
+            Some(listener) => adopt(listener, socket),
+            None => Err(Error::new(ErrorKind::Closed, "the server has stopped")),
+        }
     }
 
     /// The addresses that clients can use, in the order of [`listen`](super::ServerBuilder::listen) and

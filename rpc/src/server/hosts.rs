@@ -1,10 +1,11 @@
 //! The dispatchers of a server [on the application's runtime](super::ServerBuilder::on_runtime), and the tasks that run their loops.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use ucrpc_transport::{DispatcherConfig, Dispatchers, Result, WaitPolicy};
+use ucrpc_transport::{__private::host, DispatcherConfig, Dispatchers, Result, WaitPolicy};
 
 use crate::call::shutdown::{Life, ServerPhase};
 use crate::place::lending_set;
@@ -23,12 +24,12 @@ pub(super) struct Hosts {
 struct StopsServer(Arc<Life>);
 
 impl Hosts {
-    pub(super) fn start(runtime: &Handle, life: &Arc<Life>) -> Result<Self> {
+    pub(super) fn start(runtime: &Handle, life: &Arc<Life>, spin: Option<Duration>) -> Result<Self> {
         let (count, _inside) = (runtime.metrics().num_workers().min(MAX_DISPATCHERS), runtime.enter());
         let config = DispatcherConfig::default().name("ucrpc-tokio").wait(WaitPolicy::Event);
         let mut hosts = Self { dispatchers: lending_set(count, config)?, tasks: JoinSet::new() };
         for dispatcher in hosts.dispatchers.all() {
-            let (host, stops) = (dispatcher.host()?, StopsServer(life.clone()));
+            let (host, stops) = (host(dispatcher, spin)?, StopsServer(life.clone()));
             hosts.tasks.spawn(async move {
                 host.await;
                 drop(stops);

@@ -1,10 +1,14 @@
 //! What a server records if it measures latency: how long calls wait and take, and how they fail.
 
+pub(super) mod tunnelled;
+
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::lock::Mutex;
 
+use self::tunnelled::Tunnelled;
 use super::called::{Called, MethodTable};
 use super::histogram::{Histogram, Recorder};
 use crate::{Code, Status};
@@ -60,6 +64,13 @@ struct Calls {
 }
 
 impl Calls {
+    #[inline]
+    fn record(&self, took: Duration, error: Option<Code>) {
+        let Some(code) = error else { return self.succeeded.record(took) };
+        self.failed.record(took);
+        self.errors.record(code);
+    }
+
     fn snapshot(&self) -> MethodLatency {
         // Errors first, so that they are never more than the calls.
         let (errors, mut durations) = (self.errors.snapshot(), self.succeeded.snapshot());
@@ -72,20 +83,24 @@ impl Calls {
 
 pub(crate) struct Latencies {
     /// By [`Called::index`].
-    methods: Vec<Calls>,
+    methods: Vec<Arc<Calls>>,
     /// Methods that no service declares, such as those of a gateway. Callers choose their names.
-    other: Calls,
+    other: Arc<Calls>,
+    pub(super) tunnelled: Arc<Tunnelled>,
     pub(super) waits: Recorder,
     pub(super) refused: Errors,
 }
 
 impl Latencies {
     pub(super) fn new(table: &MethodTable) -> Self {
-        let new = |service, method| Calls { service, method, ..Calls::default() };
+        let new = |service, method| Arc::new(Calls { service, method, ..Calls::default() });
         let declared = table.all.iter().filter_map(|called| Some(new(called.service.name, called.declared()?.name)));
+        let methods: Vec<_> = declared.collect();
+        let other = new("_OTHER", "_OTHER");
         Self {
-            methods: declared.collect(),
-            other: new("_OTHER", "_OTHER"),
+            tunnelled: Tunnelled::new(&methods, other.clone()),
+            methods,
+            other,
             waits: Recorder::default(),
             refused: Errors::default(),
         }
@@ -101,20 +116,24 @@ impl Latencies {
     }
 
     pub(super) fn record(&self, called: Called, took: Duration, error: Option<Code>) {
-        let calls = self.methods.get(called.index as usize).unwrap_or(&self.other);
-        let Some(code) = error else { return calls.succeeded.record(took) };
-        calls.failed.record(took);
-        calls.errors.record(code);
+        self.methods.get(called.index as usize).unwrap_or(&self.other).record(took, error);
     }
 
-    /// All methods that the services declare, by name.
+    /// The declared methods without those of a tunnel, and the `tunnelled` ones.
+    fn named<'a>(&'a self, tunnelled: &'a [Arc<Calls>]) -> impl Iterator<Item = &'a Calls> {
+        let declared = self.methods.iter().filter(|calls| !self.tunnelled.is_tunnel(calls.service));
+        declared.chain(tunnelled).map(Arc::as_ref)
+    }
+
+    /// All methods that the services declare or tunnel, by name.
     pub(super) fn snapshot(&self) -> Vec<MethodLatency> {
-        by_name(self.methods.iter())
+        by_name(self.named(&self.tunnelled.methods()))
     }
 
     /// The methods that had calls, by name.
     pub(super) fn used(&self) -> Vec<MethodLatency> {
-        let all = self.methods.iter().chain([&self.other]);
+        let tunnelled = self.tunnelled.methods();
+        let all = self.named(&tunnelled).chain([&*self.other]);
         by_name(all.filter(|calls| calls.succeeded.is_used() || calls.failed.is_used()))
     }
 }

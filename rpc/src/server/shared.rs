@@ -52,6 +52,8 @@ pub(crate) struct ServerInner {
     /// Methods whose large attachments stay at the client until their handler asks for them.
     pub(super) on_demand: HashSet<(&'static str, MethodId)>,
     pub(crate) handlers: Handlers,
+    /// The server is on a runtime, and waits as a caller does.
+    pub(super) hosts_spin: bool,
     /// Limits how many large messages the workers decompress at a time. `None` without workers.
     pub(super) unpacking: Option<Arc<Semaphore>>,
     /// `None` if the server's dispatchers are fixed.

@@ -128,6 +128,15 @@ impl StreamWriter {
         std::future::poll_fn(|cx| self.poll_write(false, cx)).await
     }
 
+    /// See [`crate::__private::tunnel::send_message`].
+    pub(crate) async fn send_message(&mut self, mut message: MessageBuf) -> Result<(), Status> {
+        std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;
+        if !self.stream().write_short(&mut message) {
+            self.pending = Some(message.segments());
+        }
+        std::future::poll_fn(|cx| self.poll_write(false, cx)).await
+    }
+
     /// Sends messages until they end, and waits until the transport has them.
     pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
         let mut unsent = UnsentBytes::new(self.stream());
@@ -269,7 +278,11 @@ pub struct ByteStream {
 
 impl ByteStream {
     pub(crate) fn new(stream: Arc<StreamCore>) -> Self {
-        let owner = Arc::new(Owner(stream));
+        Self::owned(Owner(stream))
+    }
+
+    pub(crate) fn owned(owner: Owner) -> Self {
+        let owner = Arc::new(owner);
         let reader = StreamReader {
             owner: owner.clone(),
             over: false,

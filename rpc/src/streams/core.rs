@@ -50,6 +50,8 @@ pub(crate) struct StreamCore {
 /// for all of them.
 pub(crate) struct Owner(pub(crate) Arc<StreamCore>);
 
+debug!(Owner, |this| id: this.0.id);
+
 impl Drop for Owner {
     fn drop(&mut self) {
         self.0.reset();
@@ -365,6 +367,8 @@ pub(crate) struct Streams {
     next_id: AtomicI64,
     pub(crate) limits: Limits,
     pub(crate) max: usize,
+    /// The limits of methods that are declared with `stream`, and of pushed streams.
+    pub(super) config: StreamConfig,
     /// Wakes the task that serves or reads the connection.
     task: OnceLock<Waker>,
     /// The sum of the writers' [`UnsentBytes`].
@@ -376,7 +380,13 @@ pub(crate) struct Streams {
 
 impl Streams {
     /// An empty table for at most `max` streams.
-    pub(crate) fn new(sender: Sender, sides: Option<Arc<Sides>>, limits: Limits, max: usize) -> Arc<Self> {
+    pub(crate) fn new(
+        sender: Sender,
+        sides: Option<Arc<Sides>>,
+        limits: Limits,
+        max: usize,
+        config: StreamConfig,
+    ) -> Arc<Self> {
         let (dispatcher, next_id) = (sender.dispatcher(), AtomicI64::new(1));
         let (open, len, last_sender, task, unsent, budget, reading) = Default::default();
         Arc::new(Self {
@@ -391,6 +401,7 @@ impl Streams {
             next_id,
             limits,
             max,
+            config,
             task,
             unsent,
             budget,
@@ -422,13 +433,27 @@ impl Streams {
     }
 
     #[inline]
-    fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
+    pub(super) fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
         self.open.lock().get(&id).cloned()
     }
 
     /// Adds a stream. On a client, the `call` with this id opens it. On a server, the `peer` does, whose settings these are.
     pub(crate) fn open(
         self: &Arc<Self>,
+        config: StreamConfig,
+        call: i64,
+        peer: Option<&StreamSettings>,
+    ) -> Result<Arc<StreamCore>, Status> {
+        self.open_as(self.new_id(), config, call, peer)
+    }
+
+    pub(super) fn new_id(&self) -> i64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn open_as(
+        self: &Arc<Self>,
+        id: i64,
         mut config: StreamConfig,
         call: i64,
         peer: Option<&StreamSettings>,
@@ -439,7 +464,6 @@ impl Streams {
             let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
             return Err(Status::new(Code::ELIMIT, text));
         }
-        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let outbox = Outbox::new(self.sender.clone(), self.sides.clone().map(Path::of_stream));
         config.max_segment = config.max_segment.min(outbox.room(&self.limits));
         let mut wire = peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config));

@@ -14,11 +14,12 @@ use crate::{Code, Status};
 /// The connection that a call came on. It carries the streams that the handler accepts.
 pub(crate) struct StreamHost {
     pub(crate) streams: Arc<Streams>,
-    /// The limits of a method that is declared with `stream`.
-    pub(crate) streaming: StreamConfig,
     pub(crate) offered: Arc<Offered>,
     pub(crate) accepted: Vec<Accepted>,
 }
+
+/// Takes the place of a [`StreamHost`] in a call that has offered no stream.
+struct Pushed(Option<Accepted>);
 
 /// A stream that a handler accepted, until the response has been sent. If there never is a response, because the
 /// handler failed, panicked or was dropped, this ends the stream.
@@ -65,7 +66,27 @@ impl Opening {
 impl CallContext {
     /// Takes the streams that the handler accepted. The caller opens them, or drops them to end them.
     pub(crate) fn take_accepted(&mut self) -> Vec<Accepted> {
+        if let Some(Pushed(stream)) = self.carrier() {
+            return stream.take().into_iter().collect();
+        }
         self.carrier::<StreamHost>().map(|host| std::mem::take(&mut host.accepted)).unwrap_or_default()
+    }
+
+    /// Adds a [pushed](super::pushed) stream to the response.
+    pub(crate) fn push_stream(&mut self, streams: &Arc<Streams>) -> Result<Arc<StreamCore>, Status> {
+        if self.stream().is_some() || self.response.stream.is_some() {
+            return Err(Status::new(Code::EREQUEST, "the call has a stream already"));
+        }
+
+        let stream = streams.push()?;
+        self.response.stream = Some(stream.settings());
+        self.set_carrier(Pushed(Some(Accepted(stream.clone()))));
+        Ok(stream)
+    }
+
+    #[inline]
+    pub(crate) fn pushes_stream(&mut self) -> bool {
+        self.carrier::<Pushed>().is_some()
     }
 
     /// Accepts the first stream that the call offers, or all.
@@ -98,7 +119,7 @@ impl CallContext {
     ) -> Result<(Arc<StreamCore>, Opening), Status> {
         let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
         let host = self.carrier::<StreamHost>().ok_or_else(none)?;
-        let (config, offered) = (host.streaming, host.offered.clone());
+        let (config, offered) = (host.streams.config, host.offered.clone());
         let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
         Ok((
             stream,

@@ -1,6 +1,5 @@
 //! The state that a call needs only if it waits for a connection, is retried or hedged, or opens a stream.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
@@ -8,7 +7,7 @@ use crate::alarm::Alarm;
 use crate::client::balance::Search;
 use crate::client::connection::Conn;
 use crate::streaming::StreamConfig;
-use crate::streams::StreamCore;
+use crate::streams::Owner;
 use crate::testing::PausedTimer;
 use crate::wire::StreamSettings;
 use crate::{Deadline, Status};
@@ -34,7 +33,7 @@ pub(super) struct Extended {
     /// When to stop waiting for the response. The deadline in the options of a stream may be later, and covers all of it.
     pub(super) deadline: Deadline,
     pub(super) opens: Option<Opens>,
-    pub(super) stream: Option<Arc<StreamCore>>,
+    pub(super) stream: Option<Owner>,
     /// A second attempt, sent while the first is still in flight.
     pub(super) hedge: Option<Attempt>,
     /// How long the first request may take before another is sent. `None` after that.
@@ -68,14 +67,11 @@ impl Extended {
     pub(super) fn open_stream(&mut self, conn: &Conn, id: i64) -> Result<Option<StreamSettings>, Status> {
         let Some(opens) = self.opens else { return Ok(None) };
         let stream = conn.streams.open(opens.config, id, None)?;
-        self.reset_stream();
-        Ok(Some(self.stream.insert(stream).settings()))
+        Ok(Some(self.stream.insert(Owner(stream)).0.settings()))
     }
 
     /// Ends a stream that the caller will not get. If the server has accepted it already, it is told.
     pub(super) fn reset_stream(&mut self) {
-        if let Some(stream) = self.stream.take() {
-            stream.reset();
-        }
+        self.stream = None;
     }
 }

@@ -20,7 +20,7 @@ use crate::client::mailbox::{Answer, Delivery, Mailbox};
 use crate::client::table::{Entered, Refusal, overcrowded};
 use crate::moves::fill;
 use crate::shard::Shard;
-use crate::streams::StreamCore;
+use crate::streams::Owner;
 use crate::{Code, Deadline, Status};
 
 /// A call in progress. Dropping it cancels the call.
@@ -305,10 +305,14 @@ impl CallState {
         let is_unheard =
             matches!(&answer, Answer::Lost(why) if attempt.take_unsent().is_some() || why.code() == Code::ECONNREFUSED);
         let was_held = is_unheard && attempt.conn().holds_requests();
-        let result = attempt.conn().decode(answer);
+        let mut pushed = None;
+        let result = attempt.conn().decode(answer, &mut pushed);
         let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
         attempt.return_buffer(&mut self.call.options);
         self.end_attempt(outcome, bytes);
+        if pushed.is_some() {
+            self.extended().stream = pushed;
+        }
         let Err(status) = result else { return Some(result) };
         if was_held && self.attempts().next().is_none() {
             self.retry_for_free(status);
@@ -357,7 +361,7 @@ impl CallState {
     }
 
     /// Takes the stream that a successful call has opened. One that is not taken is reset when the call is dropped.
-    pub(in crate::client) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
+    pub(in crate::client) fn take_stream(&mut self) -> Option<Owner> {
         self.extended.as_mut()?.stream.take()
     }
 

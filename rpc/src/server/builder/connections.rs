@@ -22,6 +22,12 @@ impl ServerBuilder {
         self.note(result)
     }
 
+    /// See [`crate::__private::tunnel::adopting`].
+    pub(crate) fn adopting(mut self, address: impl IntoAddress) -> Self {
+        let result = address.into_address().map(|address| self.binds.push(Bind::Adopted(address)));
+        self.note(result)
+    }
+
     /// Serves `auto://` on a TCP socket that listens already, such as one from systemd or from a parent process. May be called
     /// several times, and together with [`Self::listen`]. [`Self::start`] fails if the descriptor is anything else.
     ///

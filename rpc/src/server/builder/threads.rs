@@ -1,9 +1,11 @@
 //! Which threads run a server and its handlers.
 
+use std::time::Duration;
+
 use ucrpc_transport::{ErrorKind, WaitPolicy};
 
 use super::{ServeError, ServerBuilder, invalid};
-use crate::place::Place;
+use crate::place::{Place, default_wait_policy};
 use crate::server::handlers::Handlers;
 use crate::server::hosts::Hosts;
 use crate::server::unpack;
@@ -136,6 +138,23 @@ impl ServerBuilder {
         self
     }
 
+    /// See [`crate::__private::tunnel::wait_as_caller`].
+    pub(crate) fn wait_as_caller(mut self) -> Self {
+        self.waits_as_caller = true;
+        self
+    }
+
+    /// How long the tasks of [`Self::on_runtime`] spin. Like callers, they do so only under the adaptive policy.
+    fn host_spin(&self) -> Result<Option<Duration>, ServeError> {
+        if !self.waits_as_caller {
+            return Ok(None);
+        }
+        match self.wait_policy.map_or_else(default_wait_policy, Ok)? {
+            WaitPolicy::Adaptive { spin } => Ok(Some(spin)),
+            _ => Ok(None),
+        }
+    }
+
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some() || self.runtime.is_some()
     }
@@ -159,7 +178,9 @@ impl ServerBuilder {
             if self.place.is_some() || self.handlers_on.is_some() {
                 return Err(invalid("`on_runtime` says where the whole server runs: leave out `on` and `handlers_on`"));
             }
-            let hosts = Hosts::start(runtime, &self.inner.life)?;
+            let spin = self.host_spin()?;
+            self.inner.hosts_spin = spin.is_some();
+            let hosts = Hosts::start(runtime, &self.inner.life, spin)?;
             self.place = Some(hosts.dispatchers.clone().into());
             handlers.use_hosts(hosts);
         }

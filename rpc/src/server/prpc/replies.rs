@@ -63,7 +63,7 @@ impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
         let role = server.tokens.clone().map(Role::Server);
         let sides = role.and_then(|role| Sides::new(sender.clone(), role, server.linger));
-        let streams = Streams::new(sender.clone(), sides, server.limits, server.max_streams);
+        let streams = Streams::new(sender.clone(), sides, server.limits, server.max_streams, server.streaming);
         let outbox = Outbox::new(sender, None);
         let unread = server.handlers.workers().map(|_| Unread::new(server.clone(), streams.dispatcher.clone()));
         Self {
@@ -250,7 +250,8 @@ impl Replies {
         let head = match result {
             Ok(message) => match encode_success(message, context.response_parts(), id, signal, limits) {
                 Ok(_) => {
-                    let small = message.small().filter(|_| to.stream.is_none() && !self.has_backlog());
+                    let has_stream = to.stream.is_some() || context.response.stream.is_some();
+                    let small = message.small().filter(|_| !has_stream && !self.has_backlog());
                     if small.is_some_and(|frame| self.outbox.sender.send_small(frame, more)) {
                         return;
                     }
@@ -276,13 +277,33 @@ impl Replies {
                 return self.refuse(to, &status);
             }
         }
-        if self.respond(to, head, attachment, accepted) && accepted.is_some() {
+        let is_sent = if accepted.is_some() && context.pushes_stream() {
+            self.respond_before_stream(to, head.into_frame(attachment))
+        } else {
+            self.respond(to, head, attachment, accepted)
+        };
+        if is_sent && accepted.is_some() {
             // The streams' messages must not overtake the response, which may have to wait for room.
             self.gates.extend(context.take_accepted());
             if self.flush(false) {
                 self.gates.drain(..).for_each(Accepted::open);
             }
         }
+    }
+
+    /// Sends the response of a pushed stream on the main connection, where that stream begins. False if the caller gets an error.
+    #[cold]
+    fn respond_before_stream(&mut self, to: ReplyTo, frame: Frame) -> bool {
+        let status = if !self.is_ucrpc {
+            Status::new(Code::EREQUEST, "only ucrpc's channels can take a stream after the response")
+        } else if self.outbox.sender.refuses(&frame).is_some() {
+            too_large("response", frame.len(), "client", self.outbox.allowed())
+        } else {
+            self.push(frame);
+            return true;
+        };
+        self.refuse(to, &status.after_handler(true));
+        false
     }
 
     /// The status as the caller may see it.

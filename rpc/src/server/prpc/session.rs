@@ -26,6 +26,7 @@ use crate::server::dispatch::Method;
 use crate::server::ending::{shut_down, too_old};
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
+use crate::server::tunnel::SessionHandle;
 use crate::server::unpack;
 use crate::shard::LocalArc;
 use crate::side::Sides;
@@ -147,9 +148,11 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
     let (sender, receiver) = connection.split();
     ticket.observe(&sender);
     let hosted = server.handlers.host().map(|_| Arc::default());
-    let tasks = CallTasks::new(Replies::new(server.clone(), sender.clone(), is_native), hosted.clone());
+    let replies = Replies::new(server.clone(), sender.clone(), is_native);
+    let handle = SessionHandle::new(&server, &replies.streams);
+    let tasks = CallTasks::new(replies, hosted.clone());
     let session = Session {
-        peer: Arc::new(Peer::new(&server.life, &sender)),
+        peer: Arc::new(Peer::new(&server.life, &sender).with_session(handle)),
         ticket,
         alarm: Alarm::default(),
         age: server.max_age.start(&sender.dispatcher()),

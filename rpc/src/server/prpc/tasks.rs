@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
-use ucrpc_transport::{lock::Mutex, more_tasks, spawn_local};
+use ucrpc_transport::{__private::resume_host, lock::Mutex, more_tasks, spawn_local};
 
 use super::by_id::Calls;
 use super::one_at_a_time::OneAtATime;
@@ -142,8 +142,9 @@ impl CallTasks {
 
     fn spawn(&mut self) -> usize {
         let (task, this) = (self.tasks.insert(Box::default()), self.this.clone());
+        let poll = if self.replies.server.hosts_spin { Self::poll_and_resume_host } else { Self::poll };
         let poll =
-            move |cx: &mut Context<'_>| this.upgrade().map_or(Poll::Ready(()), |this| this.lock().poll(task, cx));
+            move |cx: &mut Context<'_>| this.upgrade().map_or(Poll::Ready(()), |this| poll(&mut this.lock(), task, cx));
         if let Some((runtime, hosted)) = self.replies.server.handlers.host().zip(self.hosted.clone()) {
             runtime.spawn(hosted.run(poll));
         } else if let Err(error) = spawn_local(std::future::poll_fn(poll)) {
@@ -212,6 +213,16 @@ impl CallTasks {
             (self.tasks, self.busy, self.idle) = Default::default();
         }
         Poll::Ready(())
+    }
+
+    /// After the server's last answer, its host need not wait until the worker has looked for other tasks.
+    fn poll_and_resume_host(&mut self, task: usize, cx: &mut Context<'_>) -> Poll<()> {
+        let had_calls = !self.is_empty();
+        let polled = self.poll(task, cx);
+        if had_calls && self.is_empty() && self.replies.server.admission.running().calls == 0 {
+            resume_host(&self.replies.streams.dispatcher);
+        }
+        polled
     }
 
     /// Frees the task of a call that has ended, and returns where its answer goes.

@@ -110,8 +110,7 @@ impl Session {
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
         let mut context = CallContext::received(binding.clone(), &meta, deadline);
         if let Some(offered) = to.stream.clone() {
-            let (streams, streaming) = (replies.streams.clone(), server.streaming);
-            context.set_carrier(StreamHost { streams, streaming, offered, accepted: Vec::new() });
+            context.set_carrier(StreamHost { streams: replies.streams.clone(), offered, accepted: Vec::new() });
         }
         let needs_check = meta.compress_type | meta.checksum_type | meta.content_type != 0
             || layout.message_len as usize > server.max_message;

@@ -1,0 +1,54 @@
+//! What `ucrpc-tonic` needs to carry HTTP's requests and responses inside ucrpc's calls.
+
+use std::net::TcpStream;
+use std::task::{Context, Poll};
+
+pub use ucrpc_transport::__private::TcpAddresses;
+
+use crate::call::Peer;
+pub use crate::client::open_stream::{Offer, offer};
+use crate::server::ServerBuilder;
+pub use crate::server::tunnel::{CallTimer, accept, connection_state, time_call};
+use crate::streaming::StreamWriter;
+use crate::wire::MessageBuf;
+use crate::{IntoAddress, Server, Status};
+
+/// Ready with the reason when the stream has ended, even if messages are unread. It shares one waker with the writer's sends.
+pub fn poll_closed(writer: &StreamWriter, cx: &Context<'_>) -> Poll<Status> {
+    writer.stream().poll_over(false, cx)
+}
+
+/// As [`StreamWriter::send`], but a short message is framed where it is.
+///
+/// # Errors
+///
+/// As [`StreamWriter::send`].
+pub async fn send_message(writer: &mut StreamWriter, message: MessageBuf) -> Result<(), Status> {
+    writer.send_message(message).await
+}
+
+/// Lets the server [`adopt`] sockets, and binds no port. The scheme of `address` chooses the transports, and the rest is only shown.
+pub fn adopting(builder: ServerBuilder, address: impl IntoAddress) -> ServerBuilder {
+    builder.adopting(address)
+}
+
+/// Serves a socket as if the server had accepted it. Nothing may have been read from it.
+///
+/// # Errors
+///
+/// If the server is stopping or not [`adopting`], or if as many sockets wait as its backlog allows. The socket is closed then.
+pub fn adopt(server: &Server, socket: TcpStream) -> ucrpc_transport::Result<()> {
+    server.adopt(socket)
+}
+
+/// The addresses that the server has seen on the client's TCP socket, also if the connection has moved to shared memory. That closes
+/// the socket, so a later client may have the same port.
+pub fn tcp_addresses(peer: &Peer) -> Option<TcpAddresses> {
+    ucrpc_transport::__private::tcp_addresses(peer.connection()?)
+}
+
+/// Lets a server [on a runtime](ServerBuilder::on_runtime) spin for its next request, as a caller does for its answer. Its
+/// [wait policy](ServerBuilder::wait_policy), or else `UCRPC_WAIT`, must be the adaptive one.
+pub fn wait_as_caller(builder: ServerBuilder) -> ServerBuilder {
+    builder.wait_as_caller()
+}

@@ -1,0 +1,154 @@
+//! The latencies of calls that travel inside those of a tunnel. No service declares their names, so callers can make up any number.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::time::Instant;
+
+use ucrpc_transport::{__private::PerProcess, lock::Mutex};
+
+use super::{Calls, counted_code};
+use crate::{Code, Status};
+
+/// The most paths that a process tells apart. Large systems have about 400 methods.
+const MAX_PATHS: usize = 1024;
+
+/// A call that fails adds its path only up to this number. A layer may have refused it before anything has checked the path, and such
+/// paths must leave room for the real ones.
+const MAX_PATHS_AFTER_FAILURE: usize = MAX_PATHS / 4;
+
+/// The longest path that is kept, bytes.
+const MAX_PATH_LEN: usize = 256;
+
+pub(crate) struct Tunnelled {
+    /// The name of the service that carries the calls.
+    tunnel: OnceLock<String>,
+    methods: RwLock<Methods>,
+    other: Arc<Calls>,
+}
+
+struct Methods {
+    /// It has the declared methods too, so that no name is reported twice.
+    by_path: HashMap<String, Arc<Calls>>,
+    added: Vec<Arc<Calls>>,
+}
+
+impl Tunnelled {
+    pub(super) fn new(declared: &[Arc<Calls>], other: Arc<Calls>) -> Arc<Self> {
+        let entry = |calls: &Arc<Calls>| (format!("/{}/{}", calls.service, calls.method), calls.clone());
+        let methods = Methods { by_path: declared.iter().chain([&other]).map(entry).collect(), added: Vec::new() };
+        Arc::new(Self { tunnel: OnceLock::new(), methods: RwLock::new(methods), other })
+    }
+
+    pub(super) fn is_tunnel(&self, service: &str) -> bool {
+        self.tunnel.get().is_some_and(|tunnel| tunnel == service)
+    }
+
+    /// The methods that no service declares.
+    pub(super) fn methods(&self) -> Vec<Arc<Calls>> {
+        self.methods.read().unwrap_or_else(PoisonError::into_inner).added.clone()
+    }
+
+    pub(crate) fn begin(self: &Arc<Self>, tunnel: &str, path: &str) -> CallTimer {
+        self.tunnel.get_or_init(|| tunnel.to_owned());
+
+        let method = match self.methods.read().unwrap_or_else(PoisonError::into_inner).by_path.get(path) {
+            Some(calls) => Method::Known(calls.clone()),
+            None if path.len() > MAX_PATH_LEN || split(path).is_none() => Method::Known(self.other.clone()),
+            None => Method::New(self.clone(), path.to_owned()),
+        };
+        CallTimer { method, began: Instant::now(), error: Some(Code::ECANCELED) }
+    }
+
+    /// Adds the path of a call that has ended with `error`, if it may.
+    fn add(&self, path: &str, error: Option<Code>) -> Option<Arc<Calls>> {
+        let limit = match error {
+            None => MAX_PATHS,
+            Some(Code::ENOSERVICE | Code::ENOMETHOD) => return None,
+            Some(_) => MAX_PATHS_AFTER_FAILURE,
+        };
+        let (service, method) = split(intern(path, limit)?)?;
+
+        let Methods { by_path, added } = &mut *self.methods.write().unwrap_or_else(PoisonError::into_inner);
+        let calls = by_path.entry(path.to_owned()).or_insert_with(|| {
+            let calls = Arc::new(Calls { service, method, ..Calls::default() });
+            added.push(calls.clone());
+            calls
+        });
+        Some(calls.clone())
+    }
+}
+
+/// The service and the method, if both are names that protobuf allows. Pages and metrics expect no others.
+fn split(path: &str) -> Option<(&str, &str)> {
+    let is_name =
+        |name: &str| !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"._".contains(&c));
+    path.strip_prefix('/')?.split_once('/').filter(|(service, method)| is_name(service) && is_name(method))
+}
+
+/// Statistics have static names, so the process keeps each path for ever. `None` for a new one if it has `limit` already.
+fn intern(path: &str, limit: usize) -> Option<&'static str> {
+    static PATHS: PerProcess<Mutex<HashSet<&'static str>>> = PerProcess::new(Mutex::default);
+
+    let mut paths = PATHS.get().lock();
+    if !paths.contains(path) && paths.len() < limit {
+        paths.insert(path.to_owned().leak());
+    }
+    paths.get(path).copied()
+}
+
+enum Method {
+    Known(Arc<Calls>),
+    /// The call's result decides whether its path is added.
+    New(Arc<Tunnelled>, String),
+}
+
+/// Times a tunnelled call. Dropping it counts the call as cancelled.
+pub struct CallTimer {
+    method: Method,
+    began: Instant,
+    error: Option<Code>,
+}
+
+impl CallTimer {
+    /// Counts the call. The path of one that fails with `ENOSERVICE` or `ENOMETHOD` is not kept.
+    pub fn end(mut self, result: Result<(), &Status>) {
+        self.error = result.err().map(counted_code);
+    }
+}
+
+impl Drop for CallTimer {
+    fn drop(&mut self) {
+        let took = self.began.elapsed();
+        match &self.method {
+            Method::Known(calls) => calls.record(took, self.error),
+            Method::New(all, path) => all.add(path, self.error).as_ref().unwrap_or(&all.other).record(took, self.error),
+        }
+    }
+}
+
+debug!(CallTimer, |this| began: this.began);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invented_paths_are_bounded_and_leave_room_for_real_ones() {
+        let all = Tunnelled::new(&[], Arc::default());
+        let call = |path: &str, result| all.begin("Tunnel", path).end(result);
+
+        let unknown = Status::from(Code::ENOMETHOD);
+        call("/a.B/Unknown", Err(&unknown));
+        for path in ["", "/", "/a.B", "/a.B/", "/a.B/<b>", "/a/b/c", &format!("/a.B/{}", "c".repeat(MAX_PATH_LEN))] {
+            call(path, Ok(()));
+        }
+        assert_eq!((all.methods().len(), all.other.snapshot().count()), (0, 8));
+
+        let refused = Status::from(Code::ERPCAUTH);
+        (0..2000).for_each(|n| call(&format!("/a.Refused/M{n}"), Err(&refused)));
+        assert_eq!(all.methods().len(), MAX_PATHS_AFTER_FAILURE);
+
+        (0..2000).for_each(|n| call(&format!("/a.Real/M{n}"), Ok(())));
+        assert_eq!((all.methods().len(), all.other.snapshot().count()), (MAX_PATHS, 4008 - MAX_PATHS as u64));
+    }
+}
