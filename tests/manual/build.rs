@@ -16,9 +16,6 @@ fn main() -> io::Result<()> {
     fs::write(&store, schema(&pages, "docs/rpc.md"))?;
     fs::write(&hello, schema(&pages, "docs/tonic.md"))?;
     ucrpc_build::configure().emit_rerun_if_changed(false).compile(&[&store, &hello], &[&out])?;
-    fs::create_dir_all(out.join("tonic"))?;
-    let files = ucrpc_build::read_protos(&[hello], &[&out])?;
-    tonic_prost_build::configure().out_dir(out.join("tonic")).compile_fds(files)?;
 
     // The root cannot be watched for new pages, because it contains `target`. The test notices a page that was missed.
     println!("cargo:rerun-if-changed={}", page::root().join("docs").display());

@@ -28,11 +28,6 @@ mod hello {
     ucrpc::include_proto!("hello");
 }
 
-/// The same service, as tonic generates it.
-mod tonic_hello {
-    include!(concat!(env!("OUT_DIR"), "/tonic/hello.rs"));
-}
-
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 /// Stands for the reader's implementation of the service.

@@ -1,0 +1,107 @@
+//! Compares ucrpc-tonic with tonic, and mixes the two. In this package, the name `tonic` means ucrpc-tonic, as it does for users.
+//!
+//! Variables choose the transport, so each case has its own process. Under `cargo xtask card`, the cases run over verbs.
+
+#[macro_use]
+mod bed;
+mod checks;
+mod conversations;
+mod mixing;
+mod parity;
+mod puppet;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bed::Build;
+use futures::future::LocalBoxFuture;
+use testkit::{backends::on_card, child};
+
+const PATIENCE: Duration = Duration::from_secs(100);
+
+/// A name and its variables. `CARRIER` is what handlers must see.
+type Backend = (&'static str, &'static [(&'static str, &'static str)]);
+
+const SHM: Backend = ("auto", &[("CARRIER", "shared memory")]);
+const TCP: Backend = ("only-tcp", &[("CARRIER", "tcp"), ("UCRPC_TRANSPORT", "tcp")]);
+const CARD: Backend = ("card", &[("CARRIER", "ucx (rc_verbs/sim0"), ("UCRPC_TRANSPORT", "ucx"), ("UCX_TLS", "rc")]);
+const OFF: Backend = ("off", &[("UCRPC_TUNNEL", "off")]);
+const ALL: &[Backend] = &[SHM, TCP, CARD];
+
+struct Case {
+    name: &'static str,
+    backends: &'static [Backend],
+    run: fn() -> LocalBoxFuture<'static, ()>,
+}
+
+macro_rules! case {
+    (parity::$name:ident, $backends:expr) => {
+        Case { name: stringify!($name), backends: $backends, run: || Box::pin(with_both(parity::$name)) }
+    };
+    ($module:ident::$name:ident, $backends:expr) => {
+        Case { name: stringify!($name), backends: $backends, run: || Box::pin($module::$name()) }
+    };
+}
+
+const CASES: &[Case] = &[
+    case!(conversations::both_ends_see_what_they_see_with_tonic, ALL),
+    case!(parity::no_limit_of_ucrpc_applies, ALL),
+    case!(parity::a_handler_is_a_task_of_tokio, ALL),
+    case!(parity::a_call_needs_no_runtime, &[SHM]),
+    case!(parity::handlers_see_the_addresses_of_tcp, ALL),
+    case!(parity::timeouts_end_with_the_head, ALL),
+    case!(parity::calls_wait_at_each_limit, &[SHM]),
+    case!(parity::headers_have_a_limit, ALL),
+    case!(parity::calls_pass_the_layers_and_the_trace, &[SHM]),
+    case!(parity::a_request_that_cannot_be_encoded_fails_both_ends, ALL),
+    case!(parity::a_stream_outlives_its_channel_and_delays_a_stop, ALL),
+    case!(parity::a_killed_server_breaks_its_calls, ALL),
+    case!(parity::a_keepalive_gives_a_paused_server_up, &[SHM, CARD]),
+    case!(parity::a_connection_ends_at_its_age, &[SHM]),
+    case!(mixing::upgrades_and_rollbacks_fail_no_call, ALL),
+    case!(mixing::a_rollback_after_a_kill_fails_no_call, ALL),
+    case!(mixing::busy_callers_run_each_call_once, ALL),
+    case!(mixing::a_cut_tunnel_repeats_no_call_and_completes_no_stream, &[TCP]),
+    case!(mixing::a_cancelled_upload_is_an_error, ALL),
+    case!(mixing::a_proxy_for_http2_gets_few_probes, &[SHM]),
+    case!(mixing::a_silent_proxy_does_not_hold_the_calls, &[SHM]),
+    case!(mixing::some_options_keep_grpc_and_say_so, &[TCP]),
+    case!(mixing::the_variable_switches_both_sides_off, &[OFF]),
+    case!(mixing::a_cluster_calls_servers_of_ucrpc, &[SHM]),
+    case!(checks::the_tls_of_tonic_allows_no_tunnel, &[SHM]),
+    case!(checks::our_tls_guards_both_paths, ALL),
+    case!(checks::nothing_goes_without_the_tls_that_was_set, &[SHM]),
+    case!(checks::wrappers_and_filters_see_every_client, &[SHM]),
+    case!(checks::a_bad_piece_fails_only_its_call, &[SHM]),
+];
+
+/// The variables mean nothing to tonic itself, so it runs with one backend only.
+async fn with_both(case: impl AsyncFn(Build)) {
+    if std::env::var_os("UCRPC_TRANSPORT").is_none() {
+        case(Build::Old).await;
+        println!("tonic itself has passed");
+    }
+    case(Build::New).await;
+}
+
+fn trials() -> Vec<libtest_mimic::Trial> {
+    let mut trials = Vec::new();
+    for case in CASES {
+        for (backend, variables) in case.backends.iter().filter(|backend| (**backend == CARD) == on_card()) {
+            trials.push(child::trial(format!("{backend}/{}", case.name), variables));
+        }
+    }
+    trials
+}
+
+fn run(backend: &str, name: &str) {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
+    if backend == "server" {
+        return runtime.block_on(bed::run_server(name));
+    }
+    runtime.block_on((CASES.iter().find(|case| case.name == name).expect("a case").run)());
+}
+
+fn main() -> ExitCode {
+    child::main(trials, run, PATIENCE)
+}

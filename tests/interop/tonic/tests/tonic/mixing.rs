@@ -1,0 +1,200 @@
+//! Old and new processes together, proxies, and the ways to keep a connection on gRPC.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::time::Instant;
+
+use futures::{StreamExt, future::join_all, stream};
+use hyper_util::rt::TokioExecutor;
+use testkit::relay::{Pass, Relay};
+use testkit::wait::until;
+use tonic::transport::{Channel, Endpoint, Server, channel::Change};
+use tonic::tunnel::{Route, Tunnel};
+use tonic::{Code, Request, service::Routes};
+
+use crate::bed::{Build, checked, free_address, settle, spawn};
+use crate::puppet::{Client, ECHOES, ask, code, note, open, pipe, service, sized, start};
+
+pub fn endpoint(address: impl std::fmt::Display) -> Endpoint {
+    format!("http://{address}").parse().unwrap()
+}
+
+pub async fn assert_grpc(channel: Channel, reason: &str) {
+    assert_eq!(ask(&Client::new(channel.clone()), "carrier").await.unwrap(), "grpc");
+    let route = channel.transport();
+    assert!(matches!(&route, Route::Grpc(why) if why.contains(reason)), "{route}");
+}
+
+pub async fn upgrades_and_rollbacks_fail_no_call() {
+    let address = free_address();
+    let mut server = spawn(Build::Old, &address);
+    let channel = endpoint(&address).connect().await.unwrap();
+    let mut client = Client::new(channel.clone());
+
+    for build in [Build::New, Build::New, Build::Old, Build::New, Build::Old] {
+        assert!(server.wait().success());
+        server = spawn(build, &address);
+
+        // An upload that moves to gRPC must keep what was taken from it.
+        let notes = [note("first"), sized(100_000), sized(200_000), note("last")];
+        let replies = client.chat(stream::iter(notes.clone())).await.unwrap().into_inner();
+        assert!(replies.map(Result::unwrap).collect::<Vec<_>>().await == notes);
+
+        settle(&client, build).await;
+        connect!(Build::Old, address);
+    }
+}
+
+pub async fn a_rollback_after_a_kill_fails_no_call() {
+    let address = free_address();
+    let channel = endpoint(&address).connect_lazy();
+    let client = Client::new(channel.clone());
+    assert_eq!(code(ask(&client, "").await), Code::Unavailable);
+    assert!(matches!(channel.transport(), Route::Undecided), "the first call of the next server waits for a probe");
+
+    let server = spawn(Build::New, &address);
+    ask(&client, "").await.unwrap();
+    checked(Build::New, channel.clone()).await;
+
+    drop(server);
+    until("the client notices", || matches!(channel.transport(), Route::Undecided)).await;
+    let _server = spawn(Build::Old, &address);
+    assert_grpc(channel, "the tunnel has ended").await;
+}
+
+pub async fn busy_callers_run_each_call_once() {
+    let address = free_address().parse().unwrap();
+    let client = Client::new(endpoint(address).connect_lazy());
+    let is_over = AtomicBool::new(false);
+    let last_carrier = std::sync::Mutex::new(String::new());
+
+    let callers = join_all((0..4).map(async |_| {
+        let mut answered = 0;
+        while !is_over.load(SeqCst) {
+            if let Ok(carrier) = ask(&client, "carrier").await {
+                *last_carrier.lock().unwrap() = carrier;
+                answered += 1;
+            }
+        }
+        answered
+    }));
+
+    let restarts = async {
+        for build in [Build::New, Build::Old, Build::New, Build::Old] {
+            let is_used = until("calls arrive", || last_carrier.lock().unwrap().starts_with(&build.carrier()));
+            let mut old = tonic::tunnel::upstream::transport::Server::builder();
+            match build {
+                Build::Old => old.add_service(service()).serve_with_shutdown(address, is_used).await.unwrap(),
+                Build::New => {
+                    Server::builder().add_service(service()).serve_with_shutdown(address, is_used).await.unwrap()
+                }
+            }
+        }
+        is_over.store(true, SeqCst);
+    };
+    assert_eq!(tokio::join!(callers, restarts).0.iter().sum::<u64>(), ECHOES.load(SeqCst));
+}
+
+pub async fn a_cut_tunnel_repeats_no_call_and_completes_no_stream() {
+    static CUTS: AtomicBool = AtomicBool::new(false);
+    let server = serve!(Build::New);
+    let relay = Relay::start(server.address, |link| {
+        link.forward_through(|_| Pass::All, |_| if CUTS.swap(false, SeqCst) { Pass::ThenCut(0) } else { Pass::All });
+    });
+
+    let channel = endpoint(relay.address()).connect_lazy();
+    let client = Client::new(channel);
+    settle(&client, Build::New).await;
+    let (mut replies, mut requests) =
+        open(&client, Request::new(stream::pending().boxed()), stream::pending().boxed()).await;
+
+    let before = ECHOES.load(SeqCst);
+    CUTS.store(true, SeqCst);
+    let codes = [code(ask(&client, "").await), code(replies.message().await), code(requests.message().await)];
+    assert_eq!(codes, [Code::Unknown; 3]);
+    assert_eq!(ECHOES.load(SeqCst), before + 1);
+    settle(&client, Build::New).await;
+}
+
+/// With tonic, it looks complete.
+pub async fn a_cancelled_upload_is_an_error() {
+    let server = serve!(Build::New);
+    let client = connect!(Build::New, server.address);
+    let (_sender, notes) = pipe();
+    let (calling, handler) = start(&client, Request::new(notes));
+    let mut handler = handler.await.unwrap();
+
+    calling.abort();
+    assert_eq!(code(handler.request.get_mut().message().await), Code::Internal);
+}
+
+pub async fn a_proxy_for_http2_gets_few_probes() {
+    static PROBES: AtomicU64 = AtomicU64::new(0);
+    let server = serve!(Build::New);
+    let proxy = Relay::start(server.address, |link| match link.magic().as_ref() {
+        Some(b"PRI ") => link.forward(),
+        Some(b"UCRP") => _ = PROBES.fetch_add(1, SeqCst),
+        _ => {}
+    });
+
+    let began = Instant::now();
+    let mut client = Client::connect(format!("http://{}", proxy.address())).await.unwrap();
+    for _ in 0..300 {
+        let response = client.echo(note("carrier")).await.unwrap();
+        assert!(response.get_ref().text == "grpc" && !response.metadata().contains_key("ucrpc-tunnel"));
+    }
+    assert!((1..=4 + 2 * began.elapsed().as_secs()).contains(&PROBES.load(SeqCst)), "{PROBES:?}");
+}
+
+pub async fn a_silent_proxy_does_not_hold_the_calls() {
+    let server = serve!(Build::New);
+    let proxy = Relay::start(server.address, |link| match link.magic().as_ref() {
+        Some(b"PRI ") => link.forward(),
+        _ => std::mem::forget(link),
+    });
+    assert_grpc(endpoint(proxy.address()).connect_timeout(crate::PATIENCE).connect_lazy(), "not answered").await;
+}
+
+pub async fn some_options_keep_grpc_and_say_so() {
+    let server = serve!(Build::New);
+    let plain = || endpoint(server.address);
+    assert_grpc(plain().tcp_nodelay(false).connect_lazy(), "tcp_nodelay").await;
+    assert_grpc(plain().executor(TokioExecutor::new()).connect().await.unwrap(), "executor").await;
+    assert_grpc(plain().connect_with_connector_lazy(crate::checks::connector()), "connector").await;
+    assert_grpc(Channel::balance_list([plain()].into_iter()), "balances").await;
+
+    let (channel, changes) = Channel::balance_channel(1);
+    changes.send(Change::Insert(0, plain())).await.unwrap();
+    drop(changes);
+    assert_grpc(channel, "balances").await;
+
+    // This case has UCRPC_TRANSPORT=tcp.
+    let pinging = serve!(Build::New, .http2_keepalive_interval(Some(crate::PATIENCE)));
+    assert_grpc(endpoint(pinging.address).connect_lazy(), "keepalive").await;
+    assert_grpc(plain().http2_keep_alive_interval(crate::PATIENCE).connect_lazy(), "keepalive").await;
+}
+
+pub async fn the_variable_switches_both_sides_off() {
+    let server = serve!(Build::New);
+    assert_grpc(endpoint(server.address).connect_lazy(), "UCRPC_TUNNEL").await;
+    crate::checks::assert_no_tunnel(server.address).await;
+}
+
+pub async fn a_cluster_calls_servers_of_ucrpc() {
+    let servers = [(); 2].map(|()| {
+        let builder = ucrpc_rpc::Server::builder().service(Tunnel::new(Routes::new(service()).into_axum_router()));
+        builder.measure_latency(true).listen("auto://127.0.0.1:0").start().unwrap()
+    });
+    let cluster = ucrpc_rpc::Channel::cluster(format!("list://{},{}", servers[0].address(), servers[1].address()));
+    let client = Client::new(cluster.balance(ucrpc_rpc::cluster::Balance::Turns).connect().await.unwrap().into());
+
+    let mut reached = std::collections::HashSet::new();
+    while reached.len() < 2 {
+        reached.insert(ask(&client, "local").await.unwrap());
+        let (replies, _) =
+            open(&client, crate::puppet::single(), stream::repeat(Ok(sized(100_000))).take(3).boxed()).await;
+        assert_eq!(replies.map(Result::unwrap).count().await, 3);
+    }
+
+    let statistics = format!("{:?}", servers[0].monitor().latencies());
+    assert!(statistics.contains("puppet.Puppet") && statistics.contains("Echo"), "{statistics}");
+}

@@ -1,0 +1,148 @@
+//! Opens ucrpc's connections to an endpoint: the tunnel, and those that carry gRPC with ucrpc's TLS.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use socket2::{Domain, Socket, TcpKeepalive, Type};
+use tonic::ConnectError;
+use ucrpc_rpc::client::RetryPolicy;
+use ucrpc_rpc::wire::MessageBuf;
+use ucrpc_rpc::{Place, Status, client::RawCaller};
+use ucrpc_transport::{Address, ConnectionConfig};
+
+use super::exchange::raw_call;
+use crate::options::{MAX_STREAMS, Options};
+use crate::secured::{Http, Secured};
+use crate::wire::HELLO;
+use crate::{BoxError, BoxFuture};
+
+/// The time to connect, unless the endpoint has its own.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(super) struct Dialler {
+    /// The host and the port.
+    pub(super) server: String,
+    pub(super) timeout: Duration,
+    options: Options,
+    local_address: Option<IpAddr>,
+    keepalive: Option<TcpKeepalive>,
+    /// A mistake in the endpoint's use of TLS, for which no connection may open.
+    mistake: Option<&'static str>,
+}
+
+impl Dialler {
+    pub(super) fn new(grpc: &tonic::transport::Endpoint, options: Options, local_address: Option<IpAddr>) -> Self {
+        let uri = grpc.uri();
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+
+        let mut keepalive = grpc.get_tcp_keepalive().map(|time| TcpKeepalive::new().with_time(time));
+        if let Some(interval) = grpc.get_tcp_keepalive_interval() {
+            keepalive = Some(keepalive.unwrap_or(TcpKeepalive::new()).with_interval(interval));
+        }
+        if let Some(retries) = grpc.get_tcp_keepalive_retries() {
+            keepalive = Some(keepalive.unwrap_or(TcpKeepalive::new()).with_retries(retries));
+        }
+
+        Self {
+            server: format!("{}:{port}", uri.host().unwrap_or_default()),
+            timeout: grpc.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT),
+            options,
+            local_address,
+            keepalive,
+            mistake: None,
+        }
+    }
+
+    pub(super) fn refusing(self, mistake: &'static str) -> Self {
+        Self { mistake: Some(mistake), ..self }
+    }
+
+    /// Returns a channel whose server has answered through the tunnel.
+    pub(super) async fn open_tunnel(&self) -> Result<ucrpc_rpc::Channel, Status> {
+        let is_final = Arc::new(AtomicBool::new(false));
+        let channel = ucrpc_rpc::Channel::builder(format!("auto://{}", self.server))
+            .transport(self.configure(self.options.connection(), is_final.clone()))
+            .timeout(None)
+            .retry(RetryPolicy::default().max_attempts(1))
+            .max_streams(MAX_STREAMS)
+            .stream_window(self.options.stream_window())
+            .connect_lazy()?;
+
+        let hello = channel.call(raw_call(HELLO, MessageBuf::with_capacity(0, 0)));
+        let silent = |_| Status::unavailable("the server does not answer");
+        tokio::time::timeout(self.timeout, hello).await.map_err(silent)??;
+
+        for connection in channel.connection_infos() {
+            self.options.check_pings(&connection)?;
+        }
+
+        // `UCRPC_TRANSPORT=tcp` omits the handshake. On a second connection, a call could then be the first thing that an old server
+        // sees, and nobody would know that it has not run.
+        let is_plain = channel.health().iter().any(|server| matches!(server.address, Address::Tcp(_)));
+        is_final.store(is_plain, Ordering::Relaxed);
+        Ok(channel)
+    }
+
+    async fn open_secured(self) -> Result<TokioIo<Secured>, BoxError> {
+        if let Some(mistake) = self.mistake {
+            return Err(mistake.into());
+        }
+
+        let mut config = self.configure(ConnectionConfig::default().keepalive(None), Arc::default());
+        config.framers = vec![Arc::new(Http)];
+        let address: Address = format!("tcp://{}", self.server).parse()?;
+        let connecting = Place::channels()?.any().connect(&address, config);
+        Ok(TokioIo::new(Secured::new(connecting.await?).0))
+    }
+
+    /// Once `is_final` is set, no further connection opens.
+    fn configure(&self, config: ConnectionConfig, is_final: Arc<AtomicBool>) -> ConnectionConfig {
+        let this = self.clone();
+        let sockets = Arc::new(move |server| {
+            if is_final.load(Ordering::Relaxed) {
+                return Err(io::Error::other("the server may have changed"));
+            }
+            this.socket(server)
+        });
+
+        let mut config = config.connect_timeout(self.timeout).tls(self.options.tls.clone());
+        config.sockets = Some(sockets);
+        config
+    }
+
+    fn socket(&self, server: SocketAddr) -> io::Result<OwnedFd> {
+        let socket = Socket::new(Domain::for_address(server), Type::STREAM.nonblocking(), None)?;
+        socket.set_tcp_nodelay(true)?;
+        if let Some(keepalive) = &self.keepalive {
+            socket.set_tcp_keepalive(keepalive)?;
+        }
+        if let Some(local) = self.local_address {
+            socket.bind(&SocketAddr::new(local, 0).into())?;
+        }
+        Ok(socket.into())
+    }
+}
+
+/// tonic's connector for an endpoint that has ucrpc's TLS.
+impl tower::Service<Uri> for Dialler {
+    type Response = TokioIo<Secured>;
+    type Error = ConnectError;
+    type Future = BoxFuture<Result<Self::Response, ConnectError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), ConnectError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let opening = self.clone().open_secured();
+        Box::pin(async { opening.await.map_err(ConnectError) })
+    }
+}

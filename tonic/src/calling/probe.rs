@@ -1,0 +1,209 @@
+//! Finds out whether a channel's server has the tunnel.
+//!
+//! The first call waits for a probe, because a stream stays on the path on which it began. If the probe fails or the tunnel breaks,
+//! calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
+
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+use ucrpc_transport::{ConnectionInfo, log};
+
+use super::dial::Dialler;
+
+/// How long calls wait for a server that does not answer a probe. The probe itself goes on.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The pauses after offers that led to no tunnel. A proxy forwards the offer, but not the tunnel.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(300);
+
+/// What carries a channel's calls: see [`Channel::transport`](crate::transport::Channel::transport).
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub enum Route {
+    /// The tunnel, on this connection.
+    Tunnel(Box<ConnectionInfo>),
+    /// gRPC, for this reason.
+    Grpc(String),
+    /// The next call decides, because the channel is not connected.
+    Undecided,
+}
+
+impl Route {
+    pub(super) fn through(tunnel: &ucrpc_rpc::Channel) -> Self {
+        tunnel.connection_infos().pop().map_or(Self::Undecided, |info| Self::Tunnel(Box::new(info)))
+    }
+}
+
+impl fmt::Display for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tunnel(info) => match &info.fallback_reason {
+                Some(reason) => write!(f, "the tunnel over {} ({reason})", info.transport),
+                None => write!(f, "the tunnel over {}", info.transport),
+            },
+            Self::Grpc(reason) => write!(f, "gRPC ({reason})"),
+            Self::Undecided => f.write_str("no connection"),
+        }
+    }
+}
+
+enum State {
+    /// The next call starts a probe.
+    Unknown,
+    /// Calls wait for a probe.
+    Awaited,
+    /// Calls take gRPC during a probe.
+    Probing {
+        reason: String,
+    },
+    /// Calls take gRPC. Offers count again when `pause` has passed.
+    Absent {
+        reason: String,
+        since: Instant,
+        pause: Duration,
+    },
+    Open(Arc<ucrpc_rpc::Channel>),
+}
+
+pub(super) struct Prober {
+    state: watch::Sender<State>,
+    dialler: Dialler,
+    runtime: Handle,
+}
+
+impl Prober {
+    pub(super) fn new(dialler: Dialler) -> Arc<Self> {
+        Arc::new(Self { state: watch::Sender::new(State::Unknown), dialler, runtime: Handle::current() })
+    }
+
+    pub(super) fn route(&self) -> Route {
+        match &*self.state.borrow() {
+            State::Unknown | State::Awaited => Route::Undecided,
+            State::Probing { reason } | State::Absent { reason, .. } => Route::Grpc(reason.clone()),
+            State::Open(tunnel) => Route::through(tunnel),
+        }
+    }
+
+    /// Returns the tunnel, or `None` if calls take gRPC.
+    pub(super) async fn tunnel(self: &Arc<Self>) -> Option<Arc<ucrpc_rpc::Channel>> {
+        match &*self.state.borrow() {
+            State::Open(tunnel) => return Some(tunnel.clone()),
+            State::Probing { .. } | State::Absent { .. } => return None,
+            State::Unknown | State::Awaited => {}
+        }
+        Box::pin(self.await_probe()).await
+    }
+
+    async fn await_probe(self: &Arc<Self>) -> Option<Arc<ucrpc_rpc::Channel>> {
+        if self.change(|state| matches!(state, State::Unknown).then_some(State::Awaited)) {
+            self.start(Duration::ZERO);
+        }
+
+        match &*self.state.subscribe().wait_for(|state| !matches!(state, State::Awaited)).await.ok()? {
+            State::Open(tunnel) => Some(tunnel.clone()),
+            _ => None,
+        }
+    }
+
+    /// A gRPC response has offered the tunnel.
+    pub(super) fn on_offer(self: &Arc<Self>) {
+        let mut last_pause = Duration::ZERO;
+        let is_due = self.change(|state| match state {
+            State::Absent { reason, since, pause } if since.elapsed() >= *pause => {
+                last_pause = *pause;
+                Some(State::Probing { reason: reason.clone() })
+            }
+            _ => None,
+        });
+
+        if is_due {
+            self.start((2 * last_pause).clamp(FIRST_PAUSE, MAX_PAUSE));
+        }
+    }
+
+    /// gRPC cannot connect either, so the last probe says nothing about the next server.
+    pub(super) fn on_server_down(&self) {
+        self.change(|state| matches!(state, State::Absent { .. }).then_some(State::Unknown));
+    }
+
+    /// `tunnel` takes no more calls. Those that are running keep it open.
+    pub(super) fn on_break(&self, tunnel: &Arc<ucrpc_rpc::Channel>, cause: &ucrpc_rpc::Status) {
+        let has_changed = self.change(|state| match state {
+            State::Open(current) if Arc::ptr_eq(current, tunnel) => {
+                let reason = format!("the tunnel has ended: {cause}");
+                Some(State::Absent { reason, since: Instant::now(), pause: Duration::ZERO })
+            }
+            _ => None,
+        });
+
+        if has_changed {
+            self.report();
+        }
+    }
+
+    fn change(&self, next: impl FnOnce(&State) -> Option<State>) -> bool {
+        self.state.send_if_modified(|state| next(state).map(|next| *state = next).is_some())
+    }
+
+    fn start(self: &Arc<Self>, pause: Duration) {
+        self.runtime.spawn(Probe { prober: self.clone(), pause, result: None }.run());
+    }
+
+    fn report(&self) {
+        log!(info, "calls to {} take {}", self.dialler.server, self.route());
+    }
+}
+
+/// Publishes its result when it is dropped, so that no call waits for a runtime that has stopped.
+struct Probe {
+    prober: Arc<Prober>,
+    /// The pause after a failure.
+    pause: Duration,
+    result: Option<Result<ucrpc_rpc::Channel, ucrpc_rpc::Status>>,
+}
+
+impl Probe {
+    async fn run(mut self) {
+        let dialler = &self.prober.dialler;
+        let deadline = Instant::now() + dialler.timeout.min(MAX_PAUSE);
+
+        let mut opening = pin!(dialler.open_tunnel());
+        let result = match timeout(PATIENCE, &mut opening).await {
+            Ok(result) => result,
+            Err(_) => {
+                self.prober.state.send_replace(State::Probing { reason: "the server has not answered yet".into() });
+                opening.await
+            }
+        };
+
+        if let Ok(tunnel) = &result {
+            // The first connection uses TCP, and a faster one replaces it.
+            _ = timeout_at(deadline, tunnel.connected()).await;
+        }
+        self.result = Some(result);
+    }
+}
+
+impl Drop for Probe {
+    fn drop(&mut self) {
+        let is_down = matches!(&self.result, Some(Err(cause)) if cause.code() == ucrpc_rpc::Code::ECONNREFUSED);
+        let absent = |reason| State::Absent { reason, since: Instant::now(), pause: self.pause };
+
+        self.prober.state.send_replace(match self.result.take() {
+            Some(Ok(tunnel)) => State::Open(Arc::new(tunnel)),
+            Some(Err(cause)) => absent(format!("no tunnel to this server: {cause}")),
+            None => absent("the channel's runtime has stopped".into()),
+        });
+
+        // Each call probes a server that is down, and reports that itself.
+        if !is_down {
+            self.prober.report();
+        }
+    }
+}

@@ -1,0 +1,85 @@
+#![doc = include_str!("../README.md")]
+//!
+//! Everything is tonic's own, except for the channel and the server in `transport`, and the additions in `tunnel`.
+#![forbid(unsafe_code)]
+#![cfg_attr(not(all(feature = "channel", feature = "server")), allow(dead_code, reason = "both sides share modules"))]
+
+pub use tonic::*;
+
+/// Defines setters that only pass their value to tonic's builder, in the field `grpc`.
+#[cfg(any(feature = "channel", feature = "server"))]
+macro_rules! forward {
+    ($doc:literal: $($name:ident($type:ty)),* $(,)?) => {$(
+        #[doc = $doc]
+        #[must_use]
+        pub fn $name(mut self, value: $type) -> Self {
+            self.grpc = self.grpc.$name(value);
+            self
+        }
+    )*};
+}
+
+#[cfg(feature = "channel")]
+mod calling;
+#[cfg(any(feature = "channel", feature = "server"))]
+mod error;
+#[cfg(any(feature = "channel", feature = "server"))]
+mod older;
+mod options;
+mod outgoing;
+mod secured;
+#[cfg(feature = "server")]
+mod serving;
+mod stream;
+mod task;
+mod wire;
+
+/// tonic's `transport`, with a channel and a server that have the tunnel.
+#[cfg(any(feature = "channel", feature = "server"))]
+pub mod transport {
+    pub use tonic::transport::*;
+
+    #[cfg(feature = "channel")]
+    pub use self::channel::{Channel, Endpoint};
+    #[cfg(feature = "server")]
+    pub use self::server::Server;
+
+    /// The client.
+    #[cfg(feature = "channel")]
+    pub mod channel {
+        pub use tonic::transport::channel::*;
+
+        pub use crate::calling::{Channel, Endpoint, ResponseFuture};
+    }
+
+    /// The server.
+    #[cfg(feature = "server")]
+    pub mod server {
+        pub use tonic::transport::server::*;
+
+        #[cfg(feature = "router")]
+        pub use crate::serving::Router;
+        pub use crate::serving::Server;
+    }
+}
+
+/// What this crate adds to tonic.
+pub mod tunnel {
+    /// tonic itself, for a library that accepts only its `Channel`. Such a channel speaks gRPC.
+    pub use tonic as upstream;
+    pub use ucrpc_transport::{Certificate, ConnectionInfo, Tls, Transport};
+
+    #[cfg(feature = "channel")]
+    pub use crate::calling::Route;
+    #[cfg(feature = "server")]
+    pub use crate::serving::{Caller, Tunnel};
+}
+
+/// What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::wire::check::check_piece;
+}
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+type BoxFuture<T> = std::pin::Pin<Box<dyn Future<Output = T> + Send>>;

@@ -1,0 +1,20 @@
+//! The pieces in which HTTP requests and responses travel, without I/O. `docs/wire-format.md` describes the bytes.
+
+pub(crate) mod check;
+mod head;
+mod piece;
+
+pub(crate) use head::{AGENT, Malformed};
+pub(crate) use piece::{Chunk, Piece, Reset, Then, read_next, read_request, read_response};
+
+/// Another format gets another name.
+pub(crate) const SERVICE: &str = "ucrpc.Tunnel1";
+
+/// The method that only shows that the server has the service.
+pub(crate) const HELLO: &str = "Hello";
+
+/// The method that carries a request.
+pub(crate) const CALL: &str = "Call";
+
+/// The header with which a gRPC response says that its server has the tunnel.
+pub(crate) static OFFER: http::HeaderName = http::HeaderName::from_static("ucrpc-tunnel");
