@@ -97,6 +97,8 @@ fn unpack(packages: &Path, folder: &Path) -> (Vec<String>, String) {
         let (name, _version) = stem.rsplit_once('-').expect("a version");
         match name {
             "ucrpc-cli" | "ucrpc-http" => tops.push(format!("packages/{stem}")),
+            // The locked tonic needs a newer Rust. `xtask/scripts/tonic-features.sh` builds this one with an older tonic.
+            "ucrpc-tonic" => {}
             _ => patches += &format!("{name} = {{ path = \"packages/{stem}\" }}\n"),
         }
     }

@@ -1,13 +1,15 @@
 #!/bin/sh
 # Checks the libraries without features, and with each feature alone in its crate. The step `clippy` has all features at once.
+# tonic-features.sh has the other features of ucrpc-tonic.
 set -eu
 check() {
     echo "features: ${1:-none}"
-    cargo clippy --quiet -p ucrpc -p ucrpc-http -p ucrpc-net -p ucrpc-names --features "$1" -- -D warnings
+    cargo clippy --quiet -p ucrpc -p ucrpc-http -p ucrpc-net -p ucrpc-names -p ucrpc-tonic \
+        --no-default-features --features "$1" -- -D warnings
 }
 check ''
-check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum
-check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic,ucrpc-names/tls
+check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum,ucrpc-tonic/channel
+check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic,ucrpc-names/tls,ucrpc-tonic/server
 echo "features: the bindings under the name of their folder"
 user=$(mktemp -d)
 trap 'rm -rf "$user"' EXIT

@@ -3,4 +3,4 @@
 set -eu
 rm -rf target/package
 exec cargo package --quiet --no-verify --allow-dirty -p ucrpc -p ucrpc-ucx-sys -p ucrpc-transport -p ucrpc-rpc -p ucrpc-build \
-    -p ucrpc-net -p ucrpc-http -p ucrpc-json -p ucrpc-measure -p ucrpc-cli -p ucrpc-names
+    -p ucrpc-net -p ucrpc-http -p ucrpc-json -p ucrpc-measure -p ucrpc-cli -p ucrpc-names -p ucrpc-tonic

@@ -38,12 +38,21 @@ const LIBRARIES: &[(&str, &str, &str)] = &[
     ("ucrpc_names", "ucrpc-names", "names"),
     ("ucrpc_net", "ucrpc-net", "net"),
     ("ucrpc_rpc", "ucrpc-rpc", "rpc"),
+    ("ucrpc_tonic", "ucrpc-tonic", "tonic"),
     ("ucrpc_transport", "ucrpc-transport", "transport"),
     ("ucx_sys", "ucrpc-ucx-sys", "sys"),
 ];
 
-/// The only features that the lists leave out. They need UCX's headers, and add no item.
-const LEFT_OUT: [&str; 2] = ["ucrpc-ucx-sys/bindgen", "ucrpc-ucx-sys/link"];
+/// The only features that the lists leave out. They need UCX's headers or further crates, and add no item.
+const LEFT_OUT: [&str; 7] = [
+    "ucrpc-tonic/deflate",
+    "ucrpc-tonic/tls-aws-lc",
+    "ucrpc-tonic/tls-native-roots",
+    "ucrpc-tonic/tls-webpki-roots",
+    "ucrpc-tonic/zstd",
+    "ucrpc-ucx-sys/bindgen",
+    "ucrpc-ucx-sys/link",
+];
 
 /// Arguments of `cargo xtask api`.
 #[derive(clap::Args)]
