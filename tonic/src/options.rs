@@ -15,6 +15,9 @@ pub(crate) const MAX_STREAMS: usize = 1 << 20;
 /// Programs give HTTP/2 windows of up to 2 GiB. One slow reader would then use up its dispatcher's quota.
 const MAX_WINDOW: u64 = 16 << 20;
 
+/// Programs write `Duration::MAX` for no limit, which cannot be added to an instant.
+pub(crate) const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) timeout: Option<Duration>,
@@ -58,7 +61,7 @@ impl Options {
         let config = ConnectionConfig::default();
         let Some(interval) = self.ping_interval else { return config };
 
-        let deadline = interval.saturating_add(self.ping_timeout);
+        let deadline = interval.saturating_add(self.ping_timeout).min(LONGEST);
         config.keepalive(Some(Keepalive { interval: interval.min(deadline / 2), deadline }))
     }
 

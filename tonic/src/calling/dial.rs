@@ -18,7 +18,7 @@ use ucrpc_rpc::{Place, Status, client::RawCaller};
 use ucrpc_transport::{Address, ConnectionConfig};
 
 use super::exchange::raw_call;
-use crate::options::{MAX_STREAMS, Options};
+use crate::options::{LONGEST, MAX_STREAMS, Options};
 use crate::secured::{Http, Secured};
 use crate::wire::HELLO;
 use crate::{BoxError, BoxFuture};
@@ -53,7 +53,7 @@ impl Dialler {
 
         Self {
             server: format!("{}:{port}", uri.host().unwrap_or_default()),
-            timeout: grpc.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT),
+            timeout: grpc.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT).min(LONGEST),
             options,
             local_address,
             keepalive,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use ucrpc_transport::{ConnectionInfo, log};
+use ucrpc_transport::{ConnectionInfo, lock::Mutex, log};
 
 use super::dial::Dialler;
 
@@ -75,11 +75,18 @@ pub(super) struct Prober {
     state: watch::Sender<State>,
     dialler: Dialler,
     runtime: Handle,
+    /// The last route in the log. Each call probes a server that is down.
+    reported: Mutex<String>,
 }
 
 impl Prober {
     pub(super) fn new(dialler: Dialler) -> Arc<Self> {
-        Arc::new(Self { state: watch::Sender::new(State::Unknown), dialler, runtime: Handle::current() })
+        Arc::new(Self {
+            state: watch::Sender::new(State::Unknown),
+            dialler,
+            runtime: Handle::current(),
+            reported: Mutex::default(),
+        })
     }
 
     pub(super) fn route(&self) -> Route {
@@ -156,7 +163,11 @@ impl Prober {
     }
 
     fn report(&self) {
-        log!(info, "calls to {} take {}", self.dialler.server, self.route());
+        let route = self.route().to_string();
+        let before = std::mem::replace(&mut *self.reported.lock(), route.clone());
+        if route != before {
+            log!(info, "calls to {} take {route}", self.dialler.server);
+        }
     }
 }
 
@@ -171,7 +182,7 @@ struct Probe {
 impl Probe {
     async fn run(mut self) {
         let dialler = &self.prober.dialler;
-        let deadline = Instant::now() + dialler.timeout.min(MAX_PAUSE);
+        let deadline = Instant::now() + dialler.timeout;
 
         let mut opening = pin!(dialler.open_tunnel());
         let result = match timeout(PATIENCE, &mut opening).await {
@@ -192,7 +203,6 @@ impl Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        let is_down = matches!(&self.result, Some(Err(cause)) if cause.code() == ucrpc_rpc::Code::ECONNREFUSED);
         let absent = |reason| State::Absent { reason, since: Instant::now(), pause: self.pause };
 
         self.prober.state.send_replace(match self.result.take() {
@@ -200,10 +210,6 @@ impl Drop for Probe {
             Some(Err(cause)) => absent(format!("no tunnel to this server: {cause}")),
             None => absent("the channel's runtime has stopped".into()),
         });
-
-        // Each call probes a server that is down, and reports that itself.
-        if !is_down {
-            self.prober.report();
-        }
+        self.prober.report();
     }
 }

@@ -7,7 +7,7 @@ use std::any::{Any, TypeId};
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ use futures_core::Stream;
 use http::{HeaderValue, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
-use tokio::{net::TcpStream, runtime::Handle, task::JoinSet};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::{net::TcpStream, runtime::Handle};
 use tonic::body::Body;
 use tonic::transport::{self as grpc, Error, server::Connected};
 use tower::ServiceExt;
@@ -74,10 +75,9 @@ where
             () = port.accept_all(incoming) => {}
         }
 
-        let server = port.server.clone();
-        drop(port);
+        let stopping = port.close();
         if source.is_graceful {
-            server.shutdown(Duration::MAX).await;
+            _ = stopping.await;
         }
     };
     tokio::join!(accepting, serving).1
@@ -95,13 +95,15 @@ type Serving = BoxFuture<Result<(), Error>>;
 
 /// Dropping it stops both servers. Running calls go on, as they do when tonic's future is dropped.
 struct Port {
-    server: Arc<ucrpc_rpc::Server>,
+    server: Weak<ucrpc_rpc::Server>,
+    /// The task that owns that server, and stops it gracefully.
+    owner: JoinHandle<()>,
     /// Leads to tonic. `None` if ucrpc gets all sockets.
     plain: Option<mpsc::UnboundedSender<TcpStream>>,
     /// The sockets whose first bytes have not come yet.
     sorting: JoinSet<()>,
-    runtime: Handle,
-    _open: oneshot::Sender<()>,
+    /// For tonic and for the owner.
+    _open: [oneshot::Sender<()>; 2],
 }
 
 impl Port {
@@ -151,7 +153,24 @@ impl Port {
                 return Ok(None);
             }
         };
-        Ok(Some((Self { server, plain, sorting: JoinSet::new(), runtime: Handle::current(), _open: open }, serving)))
+
+        let (running, stopped) = oneshot::channel();
+        let port = Self {
+            server: Arc::downgrade(&server),
+            owner: tokio::spawn(async move {
+                _ = stopped.await;
+                server.shutdown(Duration::MAX).await;
+            }),
+            plain,
+            sorting: JoinSet::new(),
+            _open: [open, running],
+        };
+        Ok(Some((port, serving)))
+    }
+
+    /// Returns a task that ends when the tunnel's calls have ended, and its services are dropped.
+    fn close(self) -> JoinHandle<()> {
+        self.owner
     }
 
     async fn accept_all<Io: 'static, E: Into<BoxError>>(&mut self, incoming: impl Stream<Item = Result<Io, E>>) {
@@ -178,19 +197,13 @@ impl Port {
             match plain {
                 Some(plain) if !is_ucrpc(&socket).await => _ = plain.send(socket),
                 _ => {
+                    let Some(server) = server.upgrade() else { return };
                     if let Err(error) = socket.into_std().and_then(|socket| Ok(adopt(&server, socket)?)) {
                         log!(debug, "cannot accept a connection: {error}");
                     }
                 }
             }
         });
-    }
-}
-
-impl Drop for Port {
-    fn drop(&mut self) {
-        let server = self.server.clone();
-        self.runtime.spawn(async move { server.shutdown(Duration::MAX).await });
     }
 }
 

@@ -99,7 +99,12 @@ pub async fn settle(client: &Client, server: Build) {
 
 /// Starts a server in another process. `Peer::wait` stops it gracefully.
 pub fn spawn(build: Build, address: &str) -> Peer {
-    let mut peer = Peer::start_with("server", &format!("{build:?}"), &[("LISTEN", address)]);
+    let mut variables = vec![("LISTEN", address)];
+    if Build::New.carrier() == "tcp" {
+        variables.push(("UCRPC_TRANSPORT", "tcp"));
+    }
+
+    let mut peer = Peer::start_with("server", &format!("{build:?}"), &variables);
     peer.read_address();
     peer
 }

@@ -68,7 +68,8 @@ impl Conversation {
     async fn run(&mut self, build: Build, client: &Client) {
         let (sender, notes) = pipe();
         let mut requests = Flow { is_reply: false, sender: Some(sender), reader: None, unread: 0 };
-        self.write(&mut requests, 2);
+        self.write(&mut requests);
+        self.may_end(&mut requests, 2);
 
         let request = Request::from_parts(self.metadata(), Default::default(), notes.map(Result::unwrap).boxed());
         let (calling, handler) = start(client, request);
@@ -83,7 +84,8 @@ impl Conversation {
 
         let (sender, notes) = pipe();
         let mut replies = Flow { is_reply: true, sender: Some(sender), reader: None, unread: 0 };
-        self.write(&mut replies, 2);
+        self.write(&mut replies);
+        self.may_end(&mut replies, 2);
         let notes = notes.map(|note| if note.as_ref().is_ok_and(|note| note.text == "panic") { panic() } else { note });
 
         match self.rng.u8(..12) {
@@ -140,7 +142,12 @@ impl Conversation {
             return;
         }
 
-        self.write(flow, 5);
+        self.write(flow);
+        if !flow.is_reply {
+            // If the replies were dropped, the end resets the stream, and HTTP/2 discards what has not left yet.
+            self.read(flow).await;
+        }
+        self.may_end(flow, 5);
         self.read(flow).await;
         if self.rng.u8(..8) == 0 {
             self.log.push(format!("dropped, reply: {}", flow.is_reply));
@@ -148,14 +155,17 @@ impl Conversation {
         }
     }
 
-    /// Sends some messages, and in one of `odds` cases the end.
-    fn write(&mut self, flow: &mut Flow, odds: u8) {
+    fn write(&mut self, flow: &mut Flow) {
         let Some(sender) = &flow.sender else { return };
         for _ in 0..self.rng.choice([0, 1, 1, 1, 2, 9]).unwrap() {
             _ = sender.send(Ok(self.note()));
             flow.unread += 1;
         }
+    }
 
+    /// Sends the end in one of `odds` cases.
+    fn may_end(&mut self, flow: &mut Flow, odds: u8) {
+        let Some(sender) = &flow.sender else { return };
         if self.rng.u8(..odds) == 0 {
             if flow.is_reply && self.rng.bool() {
                 _ = sender.send(Err(self.status()));

@@ -25,8 +25,11 @@ type Backend = (&'static str, &'static [(&'static str, &'static str)]);
 const SHM: Backend = ("auto", &[("CARRIER", "shared memory")]);
 const TCP: Backend = ("only-tcp", &[("CARRIER", "tcp"), ("UCRPC_TRANSPORT", "tcp")]);
 const CARD: Backend = ("card", &[("CARRIER", "ucx (rc_verbs/sim0"), ("UCRPC_TRANSPORT", "ucx"), ("UCX_TLS", "rc")]);
+/// TCP after the handshake of `auto://`, as between two hosts without RDMA. It needs a server in another process.
+const REMOTE: Backend = ("remote", &[("CARRIER", "tcp")]);
 const OFF: Backend = ("off", &[("UCRPC_TUNNEL", "off")]);
 const ALL: &[Backend] = &[SHM, TCP, CARD];
+const APART: &[Backend] = &[SHM, TCP, CARD, REMOTE];
 
 struct Case {
     name: &'static str,
@@ -55,11 +58,13 @@ const CASES: &[Case] = &[
     case!(parity::calls_pass_the_layers_and_the_trace, &[SHM]),
     case!(parity::a_request_that_cannot_be_encoded_fails_both_ends, ALL),
     case!(parity::a_stream_outlives_its_channel_and_delays_a_stop, ALL),
-    case!(parity::a_killed_server_breaks_its_calls, ALL),
-    case!(parity::a_keepalive_gives_a_paused_server_up, &[SHM, CARD]),
+    case!(parity::a_dropped_server_completes_its_calls_and_frees_its_service, &[SHM]),
+    case!(parity::a_handle_cancels_an_upload, &[SHM]),
+    case!(parity::a_killed_server_breaks_its_calls, APART),
+    case!(parity::a_keepalive_gives_a_paused_server_up, &[SHM, CARD, REMOTE]),
     case!(parity::a_connection_ends_at_its_age, &[SHM]),
-    case!(mixing::upgrades_and_rollbacks_fail_no_call, ALL),
-    case!(mixing::a_rollback_after_a_kill_fails_no_call, ALL),
+    case!(mixing::upgrades_and_rollbacks_fail_no_call, APART),
+    case!(mixing::a_rollback_after_a_kill_fails_no_call, APART),
     case!(mixing::busy_callers_run_each_call_once, ALL),
     case!(mixing::a_cut_tunnel_repeats_no_call_and_completes_no_stream, &[TCP]),
     case!(mixing::a_cancelled_upload_is_an_error, ALL),
@@ -67,6 +72,8 @@ const CASES: &[Case] = &[
     case!(mixing::a_silent_proxy_does_not_hold_the_calls, &[SHM]),
     case!(mixing::some_options_keep_grpc_and_say_so, &[TCP]),
     case!(mixing::the_variable_switches_both_sides_off, &[OFF]),
+    case!(mixing::a_router_of_axum_serves_http1_too, &[SHM]),
+    case!(mixing::the_first_call_after_a_restart_has_the_fastest_transport, &[SHM]),
     case!(mixing::a_cluster_calls_servers_of_ucrpc, &[SHM]),
     case!(checks::the_tls_of_tonic_allows_no_tunnel, &[SHM]),
     case!(checks::our_tls_guards_both_paths, ALL),
@@ -77,7 +84,7 @@ const CASES: &[Case] = &[
 
 /// The variables mean nothing to tonic itself, so it runs with one backend only.
 async fn with_both(case: impl AsyncFn(Build)) {
-    if std::env::var_os("UCRPC_TRANSPORT").is_none() {
+    if Build::New.carrier() == "shared memory" {
         case(Build::Old).await;
         println!("tonic itself has passed");
     }

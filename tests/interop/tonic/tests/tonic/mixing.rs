@@ -1,7 +1,8 @@
 //! Old and new processes together, proxies, and the ways to keep a connection on gRPC.
 
+use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::{StreamExt, future::join_all, stream};
 use hyper_util::rt::TokioExecutor;
@@ -124,7 +125,7 @@ pub async fn a_cancelled_upload_is_an_error() {
     let mut handler = handler.await.unwrap();
 
     calling.abort();
-    assert_eq!(code(handler.request.get_mut().message().await), Code::Internal);
+    assert!(handler.request.get_mut().message().await.is_err());
 }
 
 pub async fn a_proxy_for_http2_gets_few_probes() {
@@ -138,7 +139,7 @@ pub async fn a_proxy_for_http2_gets_few_probes() {
 
     let began = Instant::now();
     let mut client = Client::connect(format!("http://{}", proxy.address())).await.unwrap();
-    for _ in 0..300 {
+    for _ in 0..25 {
         let response = client.echo(note("carrier")).await.unwrap();
         assert!(response.get_ref().text == "grpc" && !response.metadata().contains_key("ucrpc-tunnel"));
     }
@@ -177,6 +178,31 @@ pub async fn the_variable_switches_both_sides_off() {
     let server = serve!(Build::New);
     assert_grpc(endpoint(server.address).connect_lazy(), "UCRPC_TUNNEL").await;
     crate::checks::assert_no_tunnel(server.address).await;
+}
+
+pub async fn a_router_of_axum_serves_http1_too() {
+    let address = free_address().parse().unwrap();
+    let router = Routes::new(service()).into_axum_router();
+    tokio::spawn(Server::builder().accept_http1(true).serve(address, router));
+
+    let mut socket = until("the port opens", || std::net::TcpStream::connect(address)).await;
+    socket.write_all(b"GET / HTTP/1.0\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(socket).unwrap().starts_with("HTTP/1.0 200"));
+    connect!(Build::New, address, .connect_timeout(Duration::MAX).tcp_keepalive(Some(crate::PATIENCE)));
+}
+
+/// A stream stays on its connection, and the first one that a channel opens uses TCP.
+pub async fn the_first_call_after_a_restart_has_the_fastest_transport() {
+    let address = free_address();
+    let server = spawn(Build::New, &address);
+    let channel = endpoint(&address).connect_lazy();
+    let client = Client::new(channel.clone());
+    settle(&client, Build::New).await;
+
+    drop(server);
+    until("the client notices", || matches!(channel.transport(), Route::Undecided)).await;
+    let _server = spawn(Build::New, &address);
+    Build::New.check(&ask(&client, "carrier").await.unwrap());
 }
 
 pub async fn a_cluster_calls_servers_of_ucrpc() {

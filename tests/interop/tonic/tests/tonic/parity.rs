@@ -236,6 +236,38 @@ pub async fn a_stream_outlives_its_channel_and_delays_a_stop(build: Build) {
     assert_eq!(replies.map(Result::unwrap).count().await, 1);
 }
 
+pub async fn a_dropped_server_completes_its_calls_and_frees_its_service(build: Build) {
+    let (alive, mut dropped) = pipe::<()>();
+    let layer = tower::util::MapRequestLayer::new(move |request: http::Request<Body>| {
+        _ = alive.is_closed();
+        request
+    });
+    let server = serve!(build, .layer(layer));
+    let client = connect!(build, server.address);
+    let (sender, replies) = pipe();
+    let (replies, _) = open(&client, single(), replies).await;
+
+    server.task.abort();
+    assert!(server.task.await.is_err());
+    sender.send(Ok(note(""))).unwrap();
+    drop(sender);
+    assert_eq!(replies.map(Result::unwrap).count().await, 1);
+    assert_eq!(dropped.next().await, None);
+}
+
+pub async fn a_handle_cancels_an_upload(build: Build) {
+    let server = serve!(build);
+    let client = connect!(build, server.address);
+    let mut request = Request::new(stream::pending().boxed());
+    let handle = request.cancellation_handle();
+    let (sender, replies) = pipe();
+    let (mut replies, _requests) = open(&client, request, replies).await;
+
+    handle.cancel();
+    assert_eq!(code(replies.message().await), Code::Cancelled);
+    sender.closed().await;
+}
+
 pub async fn a_killed_server_breaks_its_calls(build: Build) {
     let address = free_address();
     let server = spawn(build, &address);
