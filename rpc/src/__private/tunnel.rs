@@ -6,12 +6,18 @@ use std::task::{Context, Poll};
 pub use ucrpc_transport::__private::TcpAddresses;
 
 use crate::call::Peer;
+use crate::client::ChannelBuilder;
 pub use crate::client::open_stream::{Offer, offer};
 use crate::server::ServerBuilder;
 pub use crate::server::tunnel::{CallTimer, accept, connection_state, time_call};
 use crate::streaming::StreamWriter;
 use crate::wire::MessageBuf;
 use crate::{IntoAddress, Server, Status};
+
+/// Makes a channel dial its fastest transport at once, and not TCP first. The stream of an [`offer`] stays where its call was sent.
+pub fn expect_streams(builder: ChannelBuilder) -> ChannelBuilder {
+    builder.expect_streams()
+}
 
 /// Ready with the reason when the stream has ended, even if messages are unread. It shares one waker with the writer's sends.
 pub fn poll_closed(writer: &StreamWriter, cx: &Context<'_>) -> Poll<Status> {

@@ -211,6 +211,11 @@ impl ChannelBuilder {
         self.allow_empty(true).wait_for_ready(true)
     }
 
+    pub(crate) fn expect_streams(mut self) -> Self {
+        self.settings.expects_streams = true;
+        self
+    }
+
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
     }

@@ -63,6 +63,8 @@ pub(super) struct Settings {
     pub(super) wait_for_ready: bool,
     /// The list has only the leader of an election, and calls wait while that changes.
     pub(super) follows_leader: bool,
+    /// Any call may turn into a stream, so connections are dialled as for one.
+    pub(super) expects_streams: bool,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,
     /// When to hedge calls that may run twice.

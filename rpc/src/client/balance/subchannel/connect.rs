@@ -49,7 +49,7 @@ const NEXT_PATH: Duration = Duration::from_secs(1);
 impl Connector for Arc<ChannelInner> {
     fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
         subchannel.lock().reconnect.note_dial(&self.backoff, Instant::now());
-        let tcp_first = !for_stream || subchannel.rdma_pause().is_some();
+        let tcp_first = !(for_stream || self.expects_streams) || subchannel.rdma_pause().is_some();
         let (config, buffers) = self.new_config(subchannel, tcp_first);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
