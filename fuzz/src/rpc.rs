@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_rpc::__private::{check_plain, reencode_control};
+use ucrpc_rpc::__private::{check_plain, reencode_control, unpack};
 use ucrpc_rpc::call::MethodName;
 use ucrpc_rpc::codec::{CompressType, decode_request, decode_response};
 use ucrpc_rpc::wire::stream::{Stream, StreamConfig};
@@ -22,7 +22,8 @@ const MAX_MESSAGE: usize = 64 << 10;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets.
-pub const TARGETS: [Target; 4] = [("prpc", prpc), ("strm", strm), ("meta", meta), ("decompress", decompress)];
+pub const TARGETS: [Target; 5] =
+    [("prpc", prpc), ("strm", strm), ("pack", pack), ("meta", meta), ("decompress", decompress)];
 
 /// A frame of any kind, complete or not.
 pub fn prpc(data: &[u8]) {
@@ -121,6 +122,17 @@ pub fn strm(data: &[u8]) {
         }
         rest = &rest[head.layout.head_len() + body.len()..];
     }
+}
+
+/// The data of a frame with several messages of a stream.
+pub fn pack(data: &[u8]) {
+    let Some(messages) = unpack(data) else { return };
+    let mut again = Vec::new();
+    for message in messages {
+        again.extend_from_slice(&u16::try_from(message.len()).expect("it is short").to_le_bytes());
+        again.extend_from_slice(&message);
+    }
+    assert_eq!(again, data);
 }
 
 /// Metas without their frames.

@@ -7,6 +7,7 @@ use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
+pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 
 /// Returns true if the server has a pool of workers.

@@ -43,6 +43,7 @@
 //! - If the authentication of a call that opens a stream fails, brpc sends an ordinary response, whereas ucrpc sends it inside
 //!   the stream. Both libraries understand both forms.
 
+mod bursts;
 mod byte_stream;
 mod messages;
 mod piped;
@@ -50,7 +51,7 @@ mod sender;
 mod serve;
 mod time_slice;
 
-pub(crate) use self::byte_stream::Unsent;
+pub(crate) use self::bursts::Unsent;
 pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
 #[doc(hidden)]
 pub use self::messages::LateMetadata;

@@ -9,6 +9,7 @@ mod flow;
 mod framer;
 mod host;
 mod outbox;
+mod packs;
 mod parts;
 mod pushed;
 mod reading;

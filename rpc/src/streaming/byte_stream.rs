@@ -7,25 +7,12 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_sink::Sink;
-use prost::Message;
 use ucrpc_transport::Waiting;
 
-use super::messages::Streaming;
 use super::time_slice::TimeSlice;
-use crate::streams::{Next, Owner, StreamCore, StreamEnd, UnsentBytes};
+use crate::streams::{Next, Owner, StreamCore, StreamEnd};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Status, nested};
-
-/// Messages that are written together. After them, other tasks of the dispatcher get their turn.
-const BURST: usize = 32;
-
-/// Why a burst has ended.
-enum Burst {
-    Full,
-    /// The producer has no message now.
-    Waiting,
-    Last,
-}
 
 /// The reading half of a stream: messages as bytes.
 ///
@@ -67,7 +54,7 @@ impl StreamReader {
         if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
 
-    /// Takes the next message, with a piece for each of its frames. The caller has to yield now and then, as [`Streaming`] does.
+    /// Takes the next message, with a piece for each of its frames. The caller has to yield now and then, as `Streaming` does.
     pub(crate) fn poll_pieces(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Segments, Status>>> {
         if self.over {
             return Poll::Ready(None);
@@ -107,7 +94,7 @@ impl Stream for StreamReader {
 pub struct StreamWriter {
     pub(super) owner: Arc<Owner>,
     /// A message that has not entered the window yet.
-    pending: Option<Segments>,
+    pub(super) pending: Option<Segments>,
     slice: TimeSlice,
 }
 
@@ -137,71 +124,6 @@ impl StreamWriter {
         std::future::poll_fn(|cx| self.poll_write(false, cx)).await
     }
 
-    /// Sends messages until they end, and waits until the transport has them.
-    pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
-        let mut unsent = UnsentBytes::new(self.stream());
-        messages.connect_sender(self.stream());
-        std::future::poll_fn(|cx| {
-            let sent = match self.poll_burst(&mut messages, cx) {
-                Poll::Ready(Ok(Burst::Waiting)) if self.stream().is_idle(cx) => {
-                    unsent.set(0);
-                    return Poll::Pending;
-                }
-                Poll::Ready(burst) => self.poll_after(burst?, cx),
-                Poll::Pending => Poll::Pending,
-            };
-            unsent.update(self.stream(), self.pending.as_ref().map_or(0, Segments::len));
-            sent
-        })
-        .await
-    }
-
-    /// Writes the messages that are ready, at most a burst of them. Their frames may still wait for a flush.
-    #[inline]
-    fn poll_burst<T: Message>(
-        &mut self,
-        messages: &mut Streaming<T>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<Burst, Unsent>> {
-        for _ in 0..BURST {
-            if self.pending.is_none() {
-                ready!(self.stream().poll_demand(cx));
-                let mut message = match Pin::new(&mut *messages).poll_next(cx) {
-                    Poll::Ready(Some(message)) => MessageBuf::encode(&message.map_err(Unsent::Failed)?, 0),
-                    Poll::Ready(None) => return Poll::Ready(Ok(Burst::Last)),
-                    Poll::Pending => return Poll::Ready(Ok(Burst::Waiting)),
-                };
-                if self.stream().write_short(&mut message) {
-                    continue;
-                }
-                self.pending = Some(message.segments());
-            }
-            ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
-        }
-        Poll::Ready(Ok(Burst::Full))
-    }
-
-    /// Flushes a burst. Ready after the last one.
-    fn poll_after(&mut self, burst: Burst, cx: &mut Context<'_>) -> Poll<Result<(), Unsent>> {
-        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
-        match burst {
-            Burst::Last => Poll::Ready(Ok(())),
-            // The producer is dropped as soon as nobody reads what it makes.
-            Burst::Waiting => self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status))),
-            Burst::Full => {
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            }
-        }
-    }
-
-    /// Why a write has failed. The peer wants no more if the stream has ended, or if the connection is closing: the frames that
-    /// have yet to be read may then say why.
-    fn unsent(&self, status: Status) -> Unsent {
-        let is_over = !self.stream().table.is_open() || self.stream().lock().end.is_some();
-        if is_over { Unsent::Unwanted(status) } else { Unsent::Lost(status) }
-    }
-
     pub(crate) fn stream(&self) -> &Arc<StreamCore> {
         &self.owner.0
     }
@@ -212,7 +134,7 @@ impl StreamWriter {
     }
 
     /// Sends what waits. Ready when the transport has all of it, or could have it if there were not `more` to come.
-    fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+    pub(super) fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let stream = &self.owner.0;
         let mut state = stream.lock();
         let written = state.poll_write(&mut self.pending, more, stream, cx);
@@ -249,24 +171,6 @@ impl Sink<Bytes> for StreamWriter {
         ready!(self.poll_write(false, cx))?;
         self.owner.0.close();
         Poll::Ready(Ok(()))
-    }
-}
-
-/// Why [`StreamWriter::send_all`] has stopped.
-pub(crate) enum Unsent {
-    /// The producer of the messages failed.
-    Failed(Status),
-    /// A message could not be sent.
-    Lost(Status),
-    /// The stream ended before.
-    Unwanted(Status),
-}
-
-impl Unsent {
-    pub(super) fn into_status(self) -> Status {
-        match self {
-            Self::Failed(status) | Self::Lost(status) | Self::Unwanted(status) => status,
-        }
     }
 }
 

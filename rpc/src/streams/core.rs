@@ -19,7 +19,8 @@ use super::received::Budget;
 use super::state::{SendState, StreamEnd, StreamState};
 use crate::call::encode_error;
 use crate::side::{Path, Sides};
-use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WINDOW, WriteError};
+use crate::wire::pack::PACK;
+use crate::wire::stream::{Stream, StreamConfig, StreamEvent, WINDOW, WriteError};
 use crate::wire::{EncodeError, GRANT, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
 use crate::{Code, Status};
 
@@ -235,14 +236,45 @@ impl StreamCore {
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
-            let StreamState { received, wire, .. } = &mut *state;
-            let budget = self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher));
-            data = received.count(self, wire.config(), budget, data);
+            data = self.count_unread(&mut state, data);
+        } else if meta.kind == PACK && !data.is_empty() && state.has_offered_packs && state.end.is_none() {
+            self.on_pack(state, data);
+            return None;
         }
         let shortage = state.received.shortage();
         let end = self.handle_frame(state, meta, data);
         shortage.inspect(|budget| budget.make_room());
         end
+    }
+
+    /// Counts the data of a frame in the dispatcher's budget, and returns it.
+    #[inline]
+    pub(super) fn count_unread(self: &Arc<Self>, state: &mut StreamState, data: Bytes) -> Bytes {
+        let budget = self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher));
+        state.received.count(self, state.wire.config(), budget, data)
+    }
+
+    #[inline(never)]
+    fn on_pack(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, data: Bytes) {
+        if let Err(status) = self.receive_pack(&mut state, data) {
+            return self.break_off(state, status);
+        }
+
+        let shortage = state.received.shortage();
+        self.after_arrival(state);
+        shortage.inspect(|budget| budget.make_room());
+    }
+
+    /// Sends the reports that new messages have made due, and wakes the reader.
+    #[inline]
+    fn after_arrival(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>) {
+        if let Some(feedback) = state.wire.poll_postponed_feedback() {
+            self.tell(&mut state, &feedback);
+        }
+        self.grant(&mut state);
+        let reader = state.reader.take();
+        drop(state);
+        reader.into_iter().for_each(Waker::wake);
     }
 
     fn handle_frame(
@@ -255,14 +287,7 @@ impl StreamCore {
         let event = match state.wire.handle_frame(meta, data) {
             Ok(event) => event,
             Err(error) => {
-                let status = match error {
-                    StreamError::MessageTooLong { limit } => state.too_long(limit),
-                    StreamError::TooFarAhead { .. } => {
-                        let remedy = "give the writer a smaller window, or raise the reader's max_unconsumed";
-                        Status::new(Code::EREQUEST, format!("{error}: {remedy}"))
-                    }
-                    error => Status::new(Code::EREQUEST, error.to_string()),
-                };
+                let status = state.violation(error);
                 return self.refuse(state, opening, status);
             }
         };
@@ -272,17 +297,13 @@ impl StreamCore {
                 wake(state);
             }
             StreamEvent::None if meta.kind == WINDOW => state.wire.note_window(meta),
+            StreamEvent::None if meta.kind == PACK => state.peer_reads_packs = true,
             StreamEvent::None => {}
             StreamEvent::Response(bytes) => return Some(OpeningEnd::Response(self.clone(), bytes)),
             StreamEvent::Message(message) => {
                 state.received.push(message);
-                if let Some(feedback) = state.wire.poll_postponed_feedback() {
-                    self.tell(&mut state, &feedback);
-                }
-                self.grant(&mut state);
-                let reader = state.reader.take();
-                drop(state);
-                reader.into_iter().for_each(Waker::wake);
+                self.offer_packs(&mut state);
+                self.after_arrival(state);
             }
             StreamEvent::Writable => wake(state),
             StreamEvent::End(last) if state.serves => {

@@ -52,6 +52,7 @@ impl StreamCore {
     }
 
     /// Tells the peer how many messages it may write, if that is due.
+    #[inline]
     pub(super) fn grant(self: &Arc<Self>, state: &mut StreamState) {
         let peer = state.wire.takes_grants().filter(|_| !state.is_gated());
         if let Some(grant) = peer.and_then(|peer| state.grants.poll_grant(peer, state.received.len())) {
@@ -64,13 +65,18 @@ impl StreamCore {
     pub(crate) fn write_short(self: &Arc<Self>, message: &mut MessageBuf) -> bool {
         let state = &mut *self.lock();
         let Some(frame) = state.frame_short(message) else { return false };
+        self.write_frame(state, frame);
+        true
+    }
+
+    #[inline]
+    pub(super) fn write_frame(self: &Arc<Self>, state: &mut StreamState, frame: &[u8]) {
         if state.outbox.is_empty() && self.others_follow() {
             self.send_small(state, frame, true);
         } else {
             // The flush then knows whether it can share a write with the frames behind it.
             state.outbox.push(small::copy(frame).into());
         }
-        true
     }
 
     /// Sends a message on its producer's thread, if the two sides take turns. Returns false if the message has to be queued, which
@@ -126,11 +132,17 @@ impl StreamCore {
         state.end.is_none() && state.outbox.is_empty()
     }
 
+    /// Returns true if the producer may be asked for a message that cannot leave at once.
+    #[inline]
+    pub(super) fn may_ask_ahead(&self) -> bool {
+        self.table.unsent.load(Ordering::Relaxed) <= UNSENT
+    }
+
     /// Ready when the producer may be asked for its next message, or the stream has ended.
     #[inline]
     pub(crate) fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<()> {
         // Usually it is asked ahead, so that the end of its messages need not wait for the reader.
-        if self.table.unsent.load(Ordering::Relaxed) <= UNSENT {
+        if self.may_ask_ahead() {
             return Poll::Ready(());
         }
         let mut state = self.lock();

@@ -11,7 +11,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// How the application reads the streams of one connection.
 #[derive(Default)]
 pub(super) struct Reading {
-    /// Whole messages that wait, and that were taken.
+    /// Whole messages and packs that wait, and messages that were taken.
     pub(super) unread: AtomicU64,
     pub(super) taken: AtomicU64,
     /// The last value of `taken` that was looked at, and when it was new.

@@ -17,8 +17,8 @@ use ucrpc_transport::__private::PerProcess;
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
 use super::reading::Reading;
-use crate::wire::Segments;
 use crate::wire::stream::StreamConfig;
+use crate::wire::{Segments, pack};
 
 /// What a frame costs in addition to its data, bytes.
 const FRAME_COST: u64 = 96;
@@ -121,13 +121,21 @@ impl Budget {
 #[derive(Default)]
 pub(super) struct Received {
     /// Each with its cost.
-    messages: VecDeque<(Segments, u64)>,
+    entries: VecDeque<(Entry, u64)>,
+    /// The number of their messages.
+    len: usize,
     /// The cost of the frames after the last whole message.
     arriving: u64,
     /// The cost of both.
     pub(super) cost: u64,
     /// From the first frame on.
     share: Option<Share>,
+}
+
+enum Entry {
+    Message(Segments),
+    /// The rest of a valid pack. It keeps its cost until its last message is taken.
+    Pack(Bytes),
 }
 
 struct Share {
@@ -169,15 +177,35 @@ impl Received {
 
     /// Adds the message that the frames since the last one have made.
     pub(super) fn push(&mut self, message: Segments) {
-        self.messages.push_back((message, std::mem::take(&mut self.arriving)));
+        self.push_entry(Entry::Message(message), 1);
+    }
+
+    /// Adds a valid pack, which was the last frame.
+    pub(super) fn push_pack(&mut self, pack: Bytes, messages: usize) {
+        self.push_entry(Entry::Pack(pack), messages);
+    }
+
+    #[inline]
+    fn push_entry(&mut self, entry: Entry, messages: usize) {
+        self.entries.push_back((entry, std::mem::take(&mut self.arriving)));
+        self.len += messages;
         if let Some(share) = &self.share {
             share.reading.unread.fetch_add(1, Ordering::Relaxed);
         }
     }
 
+    #[inline]
     pub(super) fn pop(&mut self) -> Option<Segments> {
-        let (message, cost) = self.messages.pop_front()?;
-        self.release(1, cost);
+        let (message, is_last) = match &mut self.entries.front_mut()?.0 {
+            Entry::Message(message) => (std::mem::take(message), true),
+            Entry::Pack(rest) => (pack::take_first(rest).into(), rest.is_empty()),
+        };
+        if is_last {
+            let (_, cost) = self.entries.pop_front()?;
+            self.release(1, cost);
+        }
+
+        self.len -= 1;
         if let Some(share) = &self.share {
             share.reading.taken.fetch_add(1, Ordering::Relaxed);
         }
@@ -185,19 +213,21 @@ impl Received {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.messages.len()
+        self.len
     }
 
     pub(super) fn clear(&mut self) {
-        self.release(self.messages.len(), self.cost);
-        (self.messages, self.arriving) = (VecDeque::new(), 0);
+        self.release(self.entries.len(), self.cost);
+        self.entries = VecDeque::new();
+        self.len = 0;
+        self.arriving = 0;
     }
 
-    fn release(&mut self, messages: usize, cost: u64) {
+    fn release(&mut self, entries: usize, cost: u64) {
         self.cost -= cost;
         if let Some(Share { budget, reading, .. }) = &self.share {
             budget.used.fetch_sub(cost, Ordering::Relaxed);
-            reading.unread.fetch_sub(messages as u64, Ordering::Relaxed);
+            reading.unread.fetch_sub(entries as u64, Ordering::Relaxed);
         }
     }
 }

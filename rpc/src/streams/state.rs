@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::outbox::Outbox;
 use super::received::Received;
 use crate::wire::Grants;
-use crate::wire::stream::Stream;
+use crate::wire::stream::{Stream, StreamError};
 use crate::{Code, Status};
 
 /// How a stream ended.
@@ -65,6 +65,8 @@ pub(crate) struct StreamState {
     pub(super) outbox: Outbox,
     /// The producer itself has sent a message since the reader last waited.
     pub(super) has_asked: bool,
+    pub(super) has_offered_packs: bool,
+    pub(super) peer_reads_packs: bool,
     /// A task sends what waits in the outbox.
     pub(super) draining: bool,
     pub(crate) reader: Option<Waker>,
@@ -83,6 +85,8 @@ impl StreamState {
             grants: Grants::default(),
             outbox,
             has_asked: false,
+            has_offered_packs: false,
+            peer_reads_packs: false,
             draining: false,
             reader: None,
             writer: None,
@@ -165,6 +169,18 @@ impl StreamState {
         let side = self.side();
         let text = format!("a message on the stream is longer than the {side}'s max_message of {limit} bytes");
         Status::new(Code::EMSGSIZE, text)
+    }
+
+    /// The status of a stream whose peer has broken a rule.
+    pub(super) fn violation(&self, error: StreamError) -> Status {
+        match error {
+            StreamError::MessageTooLong { limit } => self.too_long(limit),
+            StreamError::TooFarAhead { .. } => {
+                let remedy = "give the writer a smaller window, or raise the reader's max_unconsumed";
+                Status::new(Code::EREQUEST, format!("{error}: {remedy}"))
+            }
+            error => Status::new(Code::EREQUEST, error.to_string()),
+        }
     }
 
     pub(super) fn ended(&self) -> Option<Status> {

@@ -35,6 +35,15 @@ impl Grants {
         self.written += 1;
     }
 
+    pub(crate) fn note_packed(&mut self, messages: usize) {
+        self.written += messages as u64;
+    }
+
+    /// How many more messages this side may write.
+    pub(crate) fn room(&self) -> u64 {
+        self.allowed.unwrap_or(u64::MAX).saturating_sub(self.written)
+    }
+
     /// How many messages this side has written.
     pub(crate) fn written(&self) -> u64 {
         self.written
@@ -56,6 +65,7 @@ impl Grants {
     }
 
     /// The grant to send to the peer's stream `to`, if one is due while `unread` messages wait.
+    #[inline]
     pub(crate) fn poll_grant(&mut self, to: i64, unread: usize) -> Option<StreamFrameMeta> {
         let grant = self.taken + WINDOW;
         if self.granted.map_or(unread as u64, |granted| grant - granted) < STEP {

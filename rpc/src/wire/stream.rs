@@ -353,10 +353,7 @@ impl Stream {
             return Err(StreamError::MessageTooLong { limit: self.config.max_message });
         }
         if !is_response {
-            self.received += data.len() as u64;
-            if self.unconsumed() > self.config.max_unconsumed {
-                return Err(StreamError::TooFarAhead { limit: self.config.max_unconsumed });
-            }
+            self.count_received(data.len())?;
         }
         let message = if !more && self.partial_len == data.len() {
             data.into()
@@ -369,6 +366,21 @@ impl Stream {
         };
         self.partial_len = 0;
         Ok(if is_response { StreamEvent::Response(message.into_bytes()) } else { StreamEvent::Message(message) })
+    }
+
+    /// Counts `len` bytes of messages that have arrived.
+    #[inline]
+    pub(crate) fn count_received(&mut self, len: usize) -> Result<(), StreamError> {
+        self.received += len as u64;
+        if self.unconsumed() > self.config.max_unconsumed {
+            return Err(StreamError::TooFarAhead { limit: self.config.max_unconsumed });
+        }
+        Ok(())
+    }
+
+    /// Returns true if only the first frames of a message have arrived.
+    pub(crate) fn is_inside_message(&self) -> bool {
+        self.partial_len > 0
     }
 
     fn handle_feedback(&mut self, consumed: i64) -> Result<StreamEvent, StreamError> {
@@ -438,6 +450,12 @@ impl Stream {
         }
     }
 
+    /// The free part of the window, if the peer reads and this side's limits allow a frame of `len` bytes.
+    pub(crate) fn room_with_frames_of(&self, len: usize) -> Option<u64> {
+        let fits = self.peer?.reads && len <= self.config.max_message.min(self.config.max_segment);
+        fits.then(|| self.config.window.saturating_sub(self.unacknowledged()))
+    }
+
     /// Returns true if the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].
     pub(crate) fn has_room(&mut self) -> bool {
         let is_full = self.config.window > 0 && self.unacknowledged() >= self.config.window;
@@ -451,11 +469,13 @@ impl Stream {
     }
 
     /// Notes that the application has taken `len` bytes of messages.
+    #[inline]
     pub fn consume(&mut self, len: usize) {
         self.consumed = (self.consumed + len as u64).min(self.received);
     }
 
     /// The feedback frame to send, if one is due. Call this after [`Self::consume`], or once for several of its calls.
+    #[inline]
     pub fn poll_feedback(&mut self) -> Option<StreamFrameMeta> {
         let peer = self.peer.filter(|peer| peer.need_feedback && self.phase == Phase::Open)?;
         let unreported = self.consumed - self.reported;
