@@ -4,7 +4,7 @@ use testkit::backends::{self, Backend};
 pub(crate) use testkit::child::{Peer, parent_line};
 pub(crate) use testkit::echo::{EchoRequest, EchoResponse, echo_client, echo_server};
 use tokio::runtime::Handle;
-use ucrpc::ServerBuilder;
+use ucrpc::{ServerBuilder, raw::__private::tunnel::wait_as_caller};
 
 /// A transport under test, and the kind of server.
 pub struct Over {
@@ -41,6 +41,13 @@ pub const HANDLERS_ON: Over =
     Over { name: "tcp+handlers_on", server: |server| server.handlers_on(Handle::current()), ..TCP };
 pub const ON_RUNTIME: Over =
     Over { name: "tcp+on_runtime", server: |server| server.on_runtime(Handle::current()), ..TCP };
+
+/// A server on the runtime that waits as a caller does.
+pub const SPINNING_TCP: Over =
+    Over { name: "tcp+spinning", server: |server| wait_as_caller(server.on_runtime(Handle::current())), ..TCP };
+pub const SPINNING_SHM: Over = Over { name: "shm+spinning", server: SPINNING_TCP.server, ..SHM };
+pub const SPINNING: &[Over] =
+    &[SPINNING_TCP, SPINNING_SHM, Over { name: "ucx-posix+spinning", server: SPINNING_TCP.server, ..UCX }];
 
 pub const CONCURRENT: &[Over] = &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX];
 

@@ -16,17 +16,19 @@ mod conversations;
 mod handlers;
 mod memory;
 mod on_demand;
+mod packs;
 mod parity;
 mod registration;
 mod serving;
 mod sides;
+mod tunnel;
 
 use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::Trial;
 use testkit::{backends::in_guest, child, scale};
 
-use self::case::{Case, EVERYWHERE, VERBS};
+use self::case::{Case, EVERYWHERE, SPINNING, VERBS};
 
 const CASES: &[&[Case]] = &[
     buffers::CASES,
@@ -37,10 +39,12 @@ const CASES: &[&[Case]] = &[
     handlers::CASES,
     memory::CASES,
     on_demand::CASES,
+    packs::CASES,
     parity::CASES,
     registration::CASES,
     serving::CASES,
     sides::CASES,
+    tunnel::CASES,
 ];
 
 fn main() -> ExitCode {
@@ -56,7 +60,8 @@ fn trials() -> Vec<Trial> {
 }
 
 fn run(over: &str, case: &str) {
-    let over = EVERYWHERE.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
+    let over =
+        EVERYWHERE.iter().chain(SPINNING).chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
     let case = CASES.iter().copied().flatten().find(|known| known.name == case).expect("a known case");
     (case.run)(over);
 }

@@ -87,6 +87,8 @@ enum Habit {
     Desertion(Duration),
     /// Streams move to the side connection, pause, and return with small messages.
     Return,
+    /// Streams begin with so many short messages that they are packed, and have more behind their others.
+    Flood(usize),
 }
 
 impl Habit {
@@ -108,7 +110,12 @@ impl Habit {
                 conversation.messages.splice(..0, [FOR_SIDE, FOR_SIDE, 1, 2, 3]);
                 conversation.pause = Some(2);
             }
-            Self::Deadline(_) | Self::Return => {}
+            Self::Flood(longest) if conversation.kind != Kind::Call => {
+                let short = |count| (0..count).map(|number| number * 37 % longest);
+                conversation.messages.splice(..0, short(150));
+                conversation.messages.extend(short(30));
+            }
+            Self::Deadline(_) | Self::Return | Self::Flood(_) => {}
         }
     }
 }
@@ -119,6 +126,7 @@ fn habit(has_sides: bool) -> impl Strategy<Value = Option<Habit>> {
         4 => (20..100_u64).prop_map(|millis| Some(Habit::Deadline(Duration::from_millis(millis)))),
         3 => (0..8_u64).prop_map(|millis| Some(Habit::Impatience(Duration::from_millis(millis)))),
         2 => time().prop_map(|time| Some(Habit::Desertion(time))),
+        3 => select(&[1_usize, 100, 1100][..]).prop_map(|longest| Some(Habit::Flood(longest))),
         // Each of these takes more than a second.
         2 => Just(has_sides.then_some(Habit::Return)),
     ]
@@ -191,8 +199,11 @@ prop_compose! {
         first_side in prop_oneof![7 => Just(FirstSide::IsOpen), 2 => Just(FirstSide::Opens), 1 => Just(FirstSide::IsRefused)],
         (client_windows, server_windows) in (windows(), windows()),
         (is_native, is_combined) in (any::<bool>(), any::<bool>()),
+        (pushes_streams, has_long_queues) in (any::<bool>(), any::<bool>()),
     ) -> Settings {
-        Settings { limit, blocking, first_side, client_windows, server_windows, is_native, is_combined }
+        Settings {
+            limit, blocking, first_side, client_windows, server_windows, is_native, is_combined, pushes_streams, has_long_queues,
+        }
     }
 }
 

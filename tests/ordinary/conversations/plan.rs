@@ -24,6 +24,17 @@ pub struct Settings {
     pub is_native: bool,
     /// A server on the application's runtime is concurrent too.
     pub is_combined: bool,
+    /// Streams of bytes follow ordinary calls, as in the tunnel for tonic.
+    pub pushes_streams: bool,
+    /// Senders queue enough messages to fill packs.
+    pub has_long_queues: bool,
+}
+
+impl Settings {
+    /// The capacity of each `Streaming::channel`.
+    pub fn queue(self) -> usize {
+        if self.has_long_queues { 40 } else { 2 }
+    }
 }
 
 /// The side connection of a concurrent server in the first round.

@@ -17,9 +17,6 @@ use crate::sides::scene::content;
 /// After this time without a large message, a stream returns from its side connection.
 pub const PAUSE: Duration = Duration::from_millis(1100);
 
-/// How many messages a `StreamSender` takes before they are written: those in its queue, and one that waits for the window.
-const QUEUED: usize = 3;
-
 /// What a party has read. There is no end if it has left before.
 #[derive(Default)]
 pub struct Seen {
@@ -52,7 +49,9 @@ impl Conversation {
 
     /// A lower bound for [`Seen::ahead`], after the leader has sent so many messages.
     fn ahead(&self, sent: usize, call: &Expected) -> usize {
-        let written = &self.messages[..if self.kind == Kind::Bytes { sent } else { sent.saturating_sub(QUEUED) }];
+        // A `StreamSender` also takes the messages in its queue, and one that waits for the window.
+        let written =
+            &self.messages[..if self.kind == Kind::Bytes { sent } else { sent.saturating_sub(call.queue + 1) }];
         // An empty message needs no room, and the follower may not have counted its last one yet.
         let last = written.iter().rposition(|len| *len > 0).unwrap_or(0);
         written[..last].iter().skip(call.taken.load(SeqCst) + 1).sum()

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::ready};
 use tokio::sync::oneshot;
+use ucrpc::raw::call::{CallOptions, Deadline, MethodName};
 use ucrpc::raw::streaming::StreamConfig;
+use ucrpc::raw::{__private::tunnel, client::RawCall, wire::MessageBuf};
 use ucrpc::transport::{ConnectionConfig, ListenConfig};
 use ucrpc::{Channel, Server, Status, Streaming, Tls};
 
@@ -115,7 +117,7 @@ impl PlannedPair {
         let has_workers = has_sides(over) || (settings.is_combined && over.name == ON_RUNTIME.name);
         settings.blocking.take_if(|_| !has_workers);
 
-        let service = Service::new(settings.server_windows.of_streams());
+        let service = Service::new(settings);
         let server = serve(over, tls, settings, service.clone());
         let proxy = Proxy::start(port(&server)).await;
         let is_misled = has_sides(over) && settings.first_side == FirstSide::IsRefused;
@@ -200,19 +202,34 @@ impl PlannedPair {
         retries: bool,
     ) -> Result<Party, Status> {
         let attachment = Bytes::from_owner(Counted { bytes: content(index, len), _count: self.attachments.clone() });
+        let attempts = if retries { 4 } else { 1 };
         macro_rules! call {
             ($method:ident, $request:expr) => {{
                 let call = self.client.$method($request).metadata("index", index.to_string());
-                call.attachment(attachment).timeout(timeout).max_attempts(if retries { 4 } else { 1 })
+                call.attachment(attachment).timeout(timeout).max_attempts(attempts)
             }};
         }
 
-        let (sender, requests) = Streaming::channel(2);
+        let (sender, requests) = Streaming::channel(self.settings.queue());
         let (responses, writer) = match kind {
             Kind::Call => {
                 let response = call!(echo, EchoRequest::default()).await?;
                 assert!(*response.attachment() == content(index, len));
                 (Streaming::iter([Ok(response.into_message())]), Writer::None)
+            }
+            Kind::Bytes if self.settings.pushes_streams => {
+                let mut options = CallOptions::default();
+                options.metadata.insert("index", index.to_string()).unwrap();
+                options.metadata.insert("push", "yes").unwrap();
+                options.attachment = attachment.into();
+                options.deadline = Deadline::at(Instant::now() + timeout);
+                options.max_attempts = Some(attempts);
+
+                let method = MethodName::from_static("ucrpc.example.Echo", "Echo");
+                let call = RawCall { method, message: MessageBuf::with_capacity(0, 0), options };
+                let (response, stream) = tunnel::offer(self.client.caller(), call).await?;
+                assert!(response.attachment == content(index, len));
+                return Ok(stream.unwrap().into());
             }
             Kind::Bytes => {
                 let config = self.settings.client_windows.of_streams();

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::{oneshot, watch};
-use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
+use ucrpc::raw::{__private::tunnel, service::StreamOffer};
 use ucrpc::{CallContext, Code, Status, Streaming};
 
 use super::party::{Party, Writer};
-use super::plan::{Handler, Step};
+use super::plan::{Handler, Settings, Step};
 use crate::case::{EchoRequest, EchoResponse, echo_server::Echo};
 
 /// What handlers block on.
@@ -40,6 +40,8 @@ impl Disk {
 pub struct Expected {
     /// The call has this in its metadata.
     pub index: usize,
+    /// The capacity of its senders.
+    pub queue: usize,
     pub has_started: AtomicBool,
     /// How many messages its follower has read.
     pub taken: AtomicUsize,
@@ -93,13 +95,12 @@ pub struct Service {
     calls: Arc<Mutex<Vec<Arc<Expected>>>>,
     /// Counts the handlers that have started, and the messages that followers have read.
     pub arrivals: watch::Sender<usize>,
-    /// For streams of bytes.
-    streams: StreamConfig,
+    settings: Settings,
 }
 
 impl Service {
-    pub fn new(streams: StreamConfig) -> Self {
-        Self { streams, ..Self::default() }
+    pub fn new(settings: Settings) -> Self {
+        Self { settings, ..Self::default() }
     }
 
     /// Announces a call. The receiver gets the server's party.
@@ -108,6 +109,7 @@ impl Service {
         let mut all = self.calls.lock().unwrap();
         let call = Arc::new(Expected {
             index: all.len(),
+            queue: self.settings.queue(),
             has_started: false.into(),
             taken: 0.into(),
             is_under_way: watch::Sender::new(false),
@@ -150,7 +152,10 @@ impl Echo for Service {
         let mut response = EchoResponse::default();
         if let Ok(offer) = StreamOffer::from_context(cx) {
             let call = self.begin(cx).await;
-            call.0.hand_over(offer.accept(cx, self.streams)?.into());
+            call.0.hand_over(offer.accept(cx, self.settings.server_windows.of_streams())?.into());
+        } else if cx.metadata().get("push").is_some() {
+            let call = self.begin(cx).await;
+            call.0.hand_over(tunnel::accept(cx)?.into());
         } else if cx.metadata().get("index").is_some() {
             let mut responses = self.list(cx, request).await?;
             while let Some(next) = responses.next().await {
@@ -165,7 +170,7 @@ impl Echo for Service {
 
     async fn chat(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<Streaming<EchoResponse>, Status> {
         let call = self.begin(cx).await;
-        let (sender, responses) = Streaming::channel(2);
+        let (sender, responses) = Streaming::channel(call.0.queue);
         let reader = Streaming::new(all.map_ok(|request| request.payload));
         call.0.hand_over(Party { reader, writer: Writer::Responses(sender) });
         if call.0.handler.later.is_empty() {
