@@ -1,10 +1,13 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
+pub mod tunnel;
+
 pub use crate::call::interrupt::Interrupted;
 use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
+pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 
 /// Returns true if the server has a pool of workers.

@@ -13,7 +13,7 @@ mod fence;
 mod inner;
 pub(crate) mod interceptor;
 mod mailbox;
-mod open_stream;
+pub(crate) mod open_stream;
 mod plain;
 mod reader;
 mod receive_buffers;

@@ -64,6 +64,7 @@ pub(super) fn info(transport: Transport, max_message: u64, max_head: u32) -> Con
         route: Route::default(),
         faster_possible: false,
         peer: None,
+        origin: None,
         process: None,
         tls: None,
         local: None,

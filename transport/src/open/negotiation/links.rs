@@ -86,6 +86,7 @@ impl Negotiation {
             route,
             fallback_reason: reason.or(avoided),
             peer,
+            origin: None,
             process: PeerProcess::at(stream),
             local,
             max_message: agreed.terms.map_or(config.max_message, |t| t.max_message),

@@ -41,7 +41,7 @@ impl Connector for Arc<ChannelInner> {
         let mut core = subchannel.lock();
         core.reconnect.note_dial(&self.backoff, now);
         core.retry.adopt(Route::default());
-        let tcp_first = !for_stream || core.retry.may_avoid(now);
+        let tcp_first = !(for_stream || self.expects_streams) || core.retry.may_avoid(now);
         drop(core);
 
         let (config, buffers) = self.new_config(subchannel, tcp_first);
