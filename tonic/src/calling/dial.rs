@@ -12,7 +12,8 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use tonic::ConnectError;
-use ucrpc_rpc::client::RetryPolicy;
+use ucrpc_rpc::__private::tunnel::expect_streams;
+use ucrpc_rpc::client::{ChannelBuilder, RetryPolicy};
 use ucrpc_rpc::wire::MessageBuf;
 use ucrpc_rpc::{Place, Status, client::RawCaller};
 use ucrpc_transport::{Address, ConnectionConfig};
@@ -30,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Dialler {
     /// The host and the port.
     pub(super) server: String,
-    pub(super) timeout: Duration,
+    timeout: Duration,
     options: Options,
     local_address: Option<IpAddr>,
     keepalive: Option<TcpKeepalive>,
@@ -65,21 +66,10 @@ impl Dialler {
         Self { mistake: Some(mistake), ..self }
     }
 
-    /// Returns a channel whose server has answered through the tunnel.
+    /// Returns a channel whose server has answered through the tunnel, on the fastest transport.
     pub(super) async fn open_tunnel(&self) -> Result<ucrpc_rpc::Channel, Status> {
         let is_final = Arc::new(AtomicBool::new(false));
-        let channel = ucrpc_rpc::Channel::builder(format!("auto://{}", self.server))
-            .transport(self.configure(self.options.connection(), is_final.clone()))
-            .timeout(None)
-            .retry(RetryPolicy::default().max_attempts(1))
-            .max_streams(MAX_STREAMS)
-            .stream_window(self.options.stream_window())
-            .connect_lazy()?;
-
-        let hello = channel.call(raw_call(HELLO, MessageBuf::with_capacity(0, 0)));
-        let silent = |_| Status::unavailable("the server does not answer");
-        tokio::time::timeout(self.timeout, hello).await.map_err(silent)??;
-
+        let channel = self.greet(expect_streams(self.builder(is_final.clone()))).await?;
         for connection in channel.connection_infos() {
             self.options.check_pings(&connection)?;
         }
@@ -88,6 +78,28 @@ impl Dialler {
         // sees, and nobody would know that it has not run.
         let is_plain = channel.health().iter().any(|server| matches!(server.address, Address::Tcp(_)));
         is_final.store(is_plain, Ordering::Relaxed);
+        Ok(channel)
+    }
+
+    /// Returns true if the server has the tunnel. This asks over TCP, so it does not wait for RDMA.
+    pub(super) async fn has_tunnel(&self) -> bool {
+        self.greet(self.builder(Arc::default())).await.is_ok()
+    }
+
+    fn builder(&self, is_final: Arc<AtomicBool>) -> ChannelBuilder {
+        ucrpc_rpc::Channel::builder(format!("auto://{}", self.server))
+            .transport(self.configure(self.options.connection(), is_final))
+            .timeout(None)
+            .retry(RetryPolicy::default().max_attempts(1))
+            .max_streams(MAX_STREAMS)
+            .stream_window(self.options.stream_window())
+    }
+
+    async fn greet(&self, builder: ChannelBuilder) -> Result<ucrpc_rpc::Channel, Status> {
+        let channel = builder.connect_lazy()?;
+        let hello = channel.call(raw_call(HELLO, MessageBuf::with_capacity(0, 0)));
+        let silent = |_| Status::unavailable("the server does not answer");
+        tokio::time::timeout(self.timeout, hello).await.map_err(silent)??;
         Ok(channel)
     }
 

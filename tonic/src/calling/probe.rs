@@ -4,19 +4,21 @@
 //! calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
 
 use std::fmt;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 use ucrpc_transport::{ConnectionInfo, lock::Mutex, log};
 
 use super::dial::Dialler;
 
 /// How long calls wait for a server that does not answer a probe. The probe itself goes on.
 const PATIENCE: Duration = Duration::from_secs(1);
+
+/// After this time, a second connection finds out whether the server is silent, or RDMA is slow to start. Calls do wait for that.
+const SLOW: Duration = Duration::from_millis(250);
 
 /// The pauses after offers that led to no tunnel. A proxy forwards the offer, but not the tunnel.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -182,21 +184,18 @@ struct Probe {
 impl Probe {
     async fn run(mut self) {
         let dialler = &self.prober.dialler;
-        let deadline = Instant::now() + dialler.timeout;
-
-        let mut opening = pin!(dialler.open_tunnel());
-        let result = match timeout(PATIENCE, &mut opening).await {
-            Ok(result) => result,
-            Err(_) => {
+        let silence = async {
+            sleep(SLOW).await;
+            if timeout(PATIENCE - SLOW, dialler.has_tunnel()).await != Ok(true) {
                 self.prober.state.send_replace(State::Probing { reason: "the server has not answered yet".into() });
-                opening.await
             }
+            std::future::pending().await
         };
 
-        if let Ok(tunnel) = &result {
-            // The first connection uses TCP, and a faster one replaces it.
-            _ = timeout_at(deadline, tunnel.connected()).await;
-        }
+        let result = tokio::select! {
+            result = dialler.open_tunnel() => result,
+            never = silence => never,
+        };
         self.result = Some(result);
     }
 }

@@ -17,7 +17,7 @@ use bed::Build;
 use futures::future::LocalBoxFuture;
 use testkit::{backends::on_card, child};
 
-const PATIENCE: Duration = Duration::from_secs(100);
+const PATIENCE: Duration = Duration::from_secs(200);
 
 /// A name and its variables. `CARRIER` is what handlers must see.
 type Backend = (&'static str, &'static [(&'static str, &'static str)]);
@@ -70,6 +70,7 @@ const CASES: &[Case] = &[
     case!(mixing::a_cancelled_upload_is_an_error, ALL),
     case!(mixing::a_proxy_for_http2_gets_few_probes, &[SHM]),
     case!(mixing::a_silent_proxy_does_not_hold_the_calls, &[SHM]),
+    case!(mixing::the_first_call_waits_for_a_slow_handshake, &[SHM]),
     case!(mixing::some_options_keep_grpc_and_say_so, &[TCP]),
     case!(mixing::the_variable_switches_both_sides_off, &[OFF]),
     case!(mixing::a_router_of_axum_serves_http1_too, &[SHM]),

@@ -155,6 +155,20 @@ pub async fn a_silent_proxy_does_not_hold_the_calls() {
     assert_grpc(endpoint(proxy.address()).connect_timeout(crate::PATIENCE).connect_lazy(), "not answered").await;
 }
 
+/// As if RDMA were slow to start, the tunnel opens later than calls wait for a silent server.
+pub async fn the_first_call_waits_for_a_slow_handshake() {
+    let server = serve!(Build::New);
+    let proxy = Relay::start(server.address, |link| {
+        if link.number == 0 {
+            std::thread::sleep(Duration::from_millis(1500));
+        }
+        link.forward();
+    });
+
+    let client = Client::new(endpoint(proxy.address()).connect_lazy());
+    assert_ne!(ask(&client, "carrier").await.unwrap(), "grpc");
+}
+
 pub async fn some_options_keep_grpc_and_say_so() {
     let server = serve!(Build::New);
     let plain = || endpoint(server.address);
