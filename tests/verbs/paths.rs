@@ -44,6 +44,7 @@ const CASES: [(&str, Kind); 9] = [
     ("without_queue_pairs_channels_use_tcp", hosts::storage),
 ];
 
+const PASSWORD: &[u8] = b"password";
 const FAST: &str = "ucx (mlx5_0:1)";
 
 /// Each process has only one, so that a case does the same with any number of cores.
@@ -73,7 +74,7 @@ fn set(host: &str, device: &str, file: &str, text: &str) {
     fs::write(format!("{host}/sys/class/infiniband/{device}/ports/1/{file}"), text).expect("a planted port");
 }
 
-/// Refuses a numbered call that has overtaken another, and never answers the first one.
+/// Refuses a numbered call that has overtaken another, and neither answers the first one nor fetches its attachment.
 #[derive(Default)]
 struct InOrder(AtomicU64);
 
@@ -97,9 +98,13 @@ impl Echo for InOrder {
 pub async fn serve() {
     keep_log();
     let server = Server::builder().service(EchoServer::new(InOrder::default())).on(&*DISPATCHER);
+    let server = server.attachments_on_demand("ucrpc.example.Echo", "Echo").authenticate(|credentials| {
+        if credentials == PASSWORD { Ok(()) } else { Err(Status::unauthenticated("a wrong password")) }
+    });
     let server = server.listen(parent_line().expect("an address")).start().expect("a server");
     println!("listening on {}", server.address());
     tokio::task::spawn_blocking(parent_line).await.expect("no panic");
+    assert_eq!(server.stats().bad_frames, 0);
 }
 
 fn start_at(address: &str, host: &str, environment: &[(&str, &str)]) -> (Peer, String) {
@@ -115,7 +120,12 @@ fn start(host: &str, environment: &[(&str, &str)]) -> (Peer, String) {
 
 fn open(address: &str) -> EchoClient {
     EchoClient::new(
-        Channel::builder(address).on(&*DISPATCHER).timeout(2 * PATIENCE).connect_lazy().expect("an address"),
+        Channel::builder(address)
+            .credentials(PASSWORD)
+            .on(&*DISPATCHER)
+            .timeout(2 * PATIENCE)
+            .connect_lazy()
+            .expect("an address"),
     )
 }
 
@@ -170,7 +180,11 @@ async fn pause(scheme: &str) {
 /// The pause outlasts the first handshake of a channel with a short timeout.
 async fn a_long_pause_costs_a_moment_on_tcp() {
     let (_server, address) = start(&plant(2, classic), &[("CARD_PAUSE_MS", "5000")]);
-    let channel = Channel::builder(address).timeout(Duration::from_secs(5)).connect_lazy().expect("an address");
+    let channel = Channel::builder(address)
+        .credentials(PASSWORD)
+        .timeout(Duration::from_secs(5))
+        .connect_lazy()
+        .expect("an address");
     let client = EchoClient::new(channel);
     client.echo(request("")).timeout(PATIENCE).await.expect("a call");
 
@@ -222,7 +236,7 @@ async fn a_busy_channel_moves_in_order() {
     // No dispatcher runs near it.
     set(&host, "mlx5_3", "../../device/local_cpulist", "100000");
 
-    let (_server, address) = start(&host, &[]);
+    let (mut server, address) = start(&host, &[]);
     let client = open(&address);
     assert!(first_path(&client).await.contains("no packet passes"));
 
@@ -242,6 +256,7 @@ async fn a_busy_channel_moves_in_order() {
         }
     }
     assert!(paths.contains("ucx (mlx5_1:1)"), "{paths:?}");
+    assert!(server.wait().success());
 }
 
 async fn without_queue_pairs_channels_use_tcp() {

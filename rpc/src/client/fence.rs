@@ -2,7 +2,8 @@
 //!
 //! The new connection takes calls at once, but holds their requests until the server has answered a *fence* on the old one. That is a
 //! frame without a request, which every release refuses in its turn. So the earlier calls have started by then. They need not have
-//! ended, and a channel moves even if it is never idle.
+//! ended, and a channel moves even if it is never idle. The fence needs no credentials, and waits only for what would also hold up the
+//! next call on the old connection.
 
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;

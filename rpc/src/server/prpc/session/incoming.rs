@@ -204,7 +204,14 @@ impl Session {
                 return sides.into_iter().for_each(|sides| sides.on_control(message.clone()));
             }
             Ok(Incoming::Call(_)) if meta.response.is_some() || meta.signal != Signal::None => None,
-            Ok(Incoming::Call(_)) => Some(Status::new(Code::EREQUEST, "the frame has no request")),
+            Ok(Incoming::Call(layout)) => {
+                let status = Status::new(Code::EREQUEST, "the frame has no request");
+                if meta.correlation_id > 0 && layout.message_len == 0 && layout.body_len == 0 {
+                    // This is the fence of a channel that moves to another connection, and no fault.
+                    return tasks.replies.refuse(reply_to(meta, &tasks.replies), &status);
+                }
+                Some(status)
+            }
         };
         count(&self.server.counters.bad_frames);
         if let Some(status) = status {
