@@ -60,16 +60,19 @@ impl Paths {
             }
         };
 
-        if let Some(tunnel) = prober.tunnel().await {
+        // If the tunnel has ended, the next server may have one too.
+        for _ in 0..2 {
+            let Some(tunnel) = prober.tunnel().await else { break };
             match self.exchanges.call(&tunnel, &head, body).await {
                 Ok(response) => return Ok(response),
                 Err(Failure::Final(error)) => return Err(transport_error(error)),
                 Err(Failure::NotRun(cause, unsent)) => {
-                    // tonic has none of ucrpc's limits, so only this call moves.
-                    if cause.code() != ucrpc_rpc::Code::ELIMIT {
-                        prober.on_break(&tunnel, &cause);
-                    }
                     body = *unsent;
+                    // tonic has none of ucrpc's limits, so only this call moves.
+                    if cause.code() == ucrpc_rpc::Code::ELIMIT {
+                        break;
+                    }
+                    prober.on_break(&tunnel, &cause);
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Finds out whether a channel's server has the tunnel.
 //!
-//! The first call waits for a probe, because a stream stays on the path on which it began. If the probe fails or the tunnel breaks,
-//! calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
+//! The first call waits for a probe, because a stream stays on the path on which it began. So does the first call after the
+//! tunnel has ended. If the probe fails, calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
 
 use std::fmt;
 use std::sync::Arc;
@@ -143,16 +143,9 @@ impl Prober {
 
     /// `tunnel` takes no more calls. Those that are running keep it open.
     pub(super) fn on_break(&self, tunnel: &Arc<ucrpc_rpc::Channel>, cause: &ucrpc_rpc::Status) {
-        let has_changed = self.change(|state| match state {
-            State::Open(current) if Arc::ptr_eq(current, tunnel) => {
-                let reason = format!("the tunnel has ended: {cause}");
-                Some(State::Absent { reason, since: Instant::now(), pause: Duration::ZERO })
-            }
-            _ => None,
-        });
-
-        if has_changed {
-            self.report();
+        let is_current = |state: &State| matches!(state, State::Open(current) if Arc::ptr_eq(current, tunnel));
+        if self.change(|state| is_current(state).then_some(State::Unknown)) {
+            log!(debug, "the tunnel to {} has ended: {cause}", self.dialler.server);
         }
     }
 

@@ -129,7 +129,8 @@ impl<L> Server<L> {
         self
     }
 
-    /// Limits the calls of a connection that have not ended. In the tunnel, further ones wait on the server.
+    /// Limits the calls of a connection that have not ended. In the tunnel, further ones wait on the server. If all its
+    /// running and waiting requests exceed 1 GiB, the next ones take gRPC.
     #[must_use]
     pub fn max_concurrent_streams(mut self, calls: impl Into<Option<u32>>) -> Self {
         let calls = calls.into();

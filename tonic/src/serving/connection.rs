@@ -20,6 +20,12 @@ use super::settings::Settings;
 use crate::BoxError;
 use crate::wire::Reset;
 
+pub(super) enum Readiness {
+    Ready(App, Option<OwnedSemaphorePermit>),
+    Overloaded,
+    Failed(BoxError),
+}
+
 pub(super) struct Connection {
     pub(super) settings: Arc<Settings>,
     /// Each call takes a clone. A layer need not be `Sync`.
@@ -27,7 +33,7 @@ pub(super) struct Connection {
     addresses: TcpConnectInfo,
     caller: Caller,
     /// For the calls that have no response yet.
-    calls: Option<Semaphore>,
+    calls: Option<Arc<Semaphore>>,
     /// For the calls whose bodies have not ended.
     streams: Option<Arc<Semaphore>>,
 }
@@ -49,7 +55,7 @@ impl Connection {
                 remote_addr: addresses.map(|addresses| addresses.peer),
             },
             caller: Caller { connection: peer.connection().cloned().map(Arc::new), is_tunnelled: true },
-            calls: settings.max_calls.map(Semaphore::new),
+            calls: settings.max_calls.map(|max| Arc::new(Semaphore::new(max))),
             streams: settings.max_streams.map(|max| Arc::new(Semaphore::new(max as usize))),
             settings,
         }))
@@ -60,33 +66,48 @@ impl Connection {
         self.streams.clone()?.acquire_owned().await.ok()
     }
 
-    pub(super) async fn respond(&self, request: Request<Body>) -> Result<Response<Body>, Reset> {
-        let error = match self.call(request).await {
-            Ok(response) => return Ok(response),
-            Err(error) => error,
+    /// Waits for the concurrency limit and for the layers.
+    pub(super) async fn ready(&self) -> Readiness {
+        let sheds_load = self.settings.sheds_load;
+        let permit = match self.calls.clone() {
+            Some(calls) if sheds_load => match calls.try_acquire_owned() {
+                Ok(permit) => Some(permit),
+                Err(_) => return Readiness::Overloaded,
+            },
+            Some(calls) => calls.acquire_owned().await.ok(),
+            None => None,
         };
 
-        Status::try_from_error(error).map(Status::into_http).map_err(|error| {
+        let mut app = self.app.lock().clone();
+        let polled = poll_fn(|cx| match app.poll_ready(cx) {
+            Poll::Pending if !sheds_load => Poll::Pending,
+            polled => Poll::Ready(polled),
+        });
+        match polled.await {
+            Poll::Ready(Ok(())) => Readiness::Ready(app, permit),
+            Poll::Ready(Err(error)) => Readiness::Failed(error),
+            Poll::Pending => Readiness::Overloaded,
+        }
+    }
+
+    pub(super) async fn respond(&self, readiness: Readiness, request: Request<Body>) -> Result<Response<Body>, Reset> {
+        let status = match readiness {
+            Readiness::Ready(app, _permit) => match self.call(app, request).await {
+                Ok(response) => return Ok(response),
+                Err(error) => Status::try_from_error(error),
+            },
+            Readiness::Overloaded => Status::try_from_error(Overloaded::new().into()),
+            // tonic looks for a status only in the error of a call.
+            Readiness::Failed(error) => Err(error),
+        };
+
+        status.map(Status::into_http).map_err(|error| {
             log!(debug, "a service has failed: {error}");
             Reset::Failed
         })
     }
 
-    async fn call(&self, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let sheds_load = self.settings.sheds_load;
-        let _permit = match &self.calls {
-            Some(calls) if sheds_load => Some(calls.try_acquire().map_err(|_| Overloaded::new())?),
-            Some(calls) => Some(calls.acquire().await?),
-            None => None,
-        };
-
-        let mut app = self.app.lock().clone();
-        poll_fn(|cx| match app.poll_ready(cx) {
-            Poll::Pending if sheds_load => Poll::Ready(Err(Overloaded::new().into())),
-            ready => ready,
-        })
-        .await?;
-
+    async fn call(&self, mut app: App, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
         request.extensions_mut().insert(self.addresses.clone());
         request.extensions_mut().insert(self.caller.clone());
 

@@ -223,9 +223,11 @@ fn obstacle(settings: &Settings, source: Source) -> Option<&'static str> {
 }
 
 fn configure(settings: &Settings) -> ServerBuilder {
+    // The sockets have been accepted already, so they wait for their handshake rather than being closed.
+    let listening = ListenConfig::default().backlog(1 << 20).connection(settings.options.connection());
     let mut builder = ucrpc_rpc::Server::builder()
         .on_runtime(Handle::current())
-        .transport(ListenConfig::default().connection(settings.options.connection()))
+        .transport(listening)
         .max_streams(MAX_STREAMS)
         .stream_window(settings.options.stream_window());
 

@@ -13,7 +13,7 @@ use ucrpc_rpc::{CallContext, Status, call::Reply, wire::MessageBuf};
 use ucrpc_transport::lock::Mutex;
 
 use super::app::App;
-use super::connection::Connection;
+use super::connection::{Connection, Readiness};
 use super::settings::Settings;
 use super::timed::timed;
 use crate::BoxError;
@@ -112,15 +112,18 @@ async fn serve(connection: Arc<Connection>, context: &mut CallContext, message: 
     };
     let timer = time_call(context, head.uri.path());
 
+    // An upload, too, waits before this call ends, so that the server's limits for running calls bound its memory.
+    let readiness = connection.ready().await;
+
     if first.then == Then::More {
         // The client can send the rest only after this call's response, so the HTTP response takes the stream.
         let (sender, receiver) = stream::split(accept(context)?, side, max_headers);
         let request = Request::from_parts(head, incoming(first, Some(receiver)));
-        tokio::spawn(serve_upload(connection, request, sender, timer));
+        tokio::spawn(serve_upload(connection, readiness, request, sender, timer));
         return Ok(nothing());
     }
 
-    let (piece, body) = match connection.respond(Request::from_parts(head, incoming(first, None))).await {
+    let (piece, body) = match connection.respond(readiness, Request::from_parts(head, incoming(first, None))).await {
         Ok(response) => begin(timed(response, timer)),
         Err(reset) => return Ok(Piece::reset(reset).into_message(0)),
     };
@@ -133,11 +136,12 @@ async fn serve(connection: Arc<Connection>, context: &mut CallContext, message: 
 
 async fn serve_upload(
     connection: Arc<Connection>,
+    readiness: Readiness,
     request: Request<Body>,
     mut sender: Sender,
     timer: Option<CallTimer>,
 ) -> Result<(), Closed> {
-    let (piece, body) = match sender.while_open(connection.respond(request)).await? {
+    let (piece, body) = match sender.while_open(connection.respond(readiness, request)).await? {
         Ok(response) => begin(timed(response, timer)),
         Err(reset) => return sender.send(Piece::reset(reset)).await,
     };

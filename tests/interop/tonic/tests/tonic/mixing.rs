@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, future::join_all, stream};
@@ -13,7 +14,7 @@ use tonic::tunnel::{Route, Tunnel};
 use tonic::{Code, Request, service::Routes};
 
 use crate::bed::{Build, checked, free_address, settle, spawn};
-use crate::puppet::{Client, ECHOES, ask, code, note, open, pipe, service, sized, start};
+use crate::puppet::{Client, ECHOES, Gate, ask, code, note, open, pipe, service, sized, start};
 
 pub fn endpoint(address: impl std::fmt::Display) -> Endpoint {
     format!("http://{address}").parse().unwrap()
@@ -59,7 +60,7 @@ pub async fn a_rollback_after_a_kill_fails_no_call() {
     drop(server);
     until("the client notices", || matches!(channel.transport(), Route::Undecided)).await;
     let _server = spawn(Build::Old, &address);
-    assert_grpc(channel, "the tunnel has ended").await;
+    assert_grpc(channel, "").await;
 }
 
 pub async fn busy_callers_run_each_call_once() {
@@ -167,6 +168,20 @@ pub async fn the_first_call_waits_for_a_slow_handshake() {
 
     let client = Client::new(endpoint(proxy.address()).connect_lazy());
     assert_ne!(ask(&client, "carrier").await.unwrap(), "grpc");
+}
+
+pub async fn a_waiting_upload_counts_against_the_servers_limits() {
+    static WAITS: AtomicBool = AtomicBool::new(false);
+    let gate =
+        Gate(Routes::new(service()), || if WAITS.swap(true, SeqCst) { Poll::Ready(Ok(())) } else { Poll::Pending });
+    let builder = ucrpc_rpc::Server::builder().service(Tunnel::new(gate)).max_concurrency(1);
+    let server = builder.listen("tcp://127.0.0.1:0").start().unwrap();
+    let client =
+        Client::new(ucrpc_rpc::Channel::builder(server.address()).timeout(None).connect_lazy().unwrap().into());
+
+    let _upload = start(&client, Request::new(stream::pending().boxed()));
+    until("it waits for the layer", || WAITS.load(SeqCst)).await;
+    assert_eq!(code(ask(&client, "").await), Code::ResourceExhausted);
 }
 
 pub async fn some_options_keep_grpc_and_say_so() {

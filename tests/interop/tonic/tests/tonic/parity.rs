@@ -1,7 +1,8 @@
 //! Situations and options that a drawn conversation cannot have. Each case must pass with tonic itself, too.
 
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, future::join_all, stream};
@@ -11,7 +12,7 @@ use tonic::codegen::{StdError, http};
 use tonic::{Code, Request, Response, Status, body::Body};
 
 use crate::bed::{Build, free_address, spawn};
-use crate::puppet::{ECHOES, ask, code, note, open, pipe, single, sized, start};
+use crate::puppet::{ECHOES, Gate, ask, code, note, open, pipe, single, sized, start};
 
 /// A limit that a call meets even on a busy machine.
 const LIMIT: Duration = Duration::from_millis(1500);
@@ -266,6 +267,16 @@ pub async fn a_handle_cancels_an_upload(build: Build) {
     handle.cancel();
     assert_eq!(code(replies.message().await), Code::Cancelled);
     sender.closed().await;
+}
+
+pub async fn a_layer_that_cannot_get_ready_resets_its_calls(build: Build) {
+    static FAILS: AtomicBool = AtomicBool::new(false);
+    let poll = || Poll::Ready(if FAILS.swap(false, SeqCst) { Err(Status::aborted("")) } else { Ok(()) });
+    let server = serve!(build, .layer(tower::layer::layer_fn(move |routes| Gate(routes, poll))));
+    let client = connect!(build, server.address);
+
+    FAILS.store(true, SeqCst);
+    assert_eq!([code(ask(&client, "").await), code(ask(&client, "").await)], [Code::Internal, Code::Ok]);
 }
 
 pub async fn a_killed_server_breaks_its_calls(build: Build) {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 
 use futures::{StreamExt, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::tunnel::Caller;
+use tonic::codegen::{BoxFuture, http};
 use tonic::{Code, Request, Response, Status, Streaming, codec::CompressionEncoding::Gzip, transport::Channel};
+use tonic::{body::Body, service::Routes, tunnel::Caller};
 
 tonic::include_proto!("puppet");
 
@@ -93,6 +95,25 @@ impl puppet_server::Puppet for Puppet {
     }
 }
 
+/// A layer whose function says whether it is ready.
+#[derive(Clone)]
+pub struct Gate(pub Routes, pub fn() -> Poll<Result<(), Status>>);
+
+impl tower::Service<http::Request<Body>> for Gate {
+    type Response = http::Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<Self::Response, Status>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.1()
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let call = self.0.call(request);
+        Box::pin(async { Ok(call.await.unwrap()) })
+    }
+}
+
 /// A running handler.
 pub struct Handler {
     pub request: Request<Streaming<Note>>,
@@ -131,7 +152,7 @@ struct Notes(BoxStream<'static, Note>);
 impl futures::Stream for Notes {
     type Item = Note;
 
-    fn poll_next(mut self: std::pin::Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> std::task::Poll<Option<Note>> {
+    fn poll_next(mut self: std::pin::Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Note>> {
         self.0.poll_next_unpin(cx)
     }
 }
