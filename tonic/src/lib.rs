@@ -2,7 +2,7 @@
 //!
 //! Everything is tonic's own, except for the channel and the server in `transport`, and the additions in `tunnel`.
 #![forbid(unsafe_code)]
-#![cfg_attr(not(all(feature = "channel", feature = "server")), allow(dead_code, reason = "both sides share modules"))]
+#![cfg_attr(not(all(feature = "channel", feature = "server")), allow(unused, reason = "both sides share modules"))]
 
 pub use tonic::*;
 

@@ -116,7 +116,7 @@ mod tests {
         let own = Duration::from_secs(7200);
         let options = Options { timeout: Some(own), ..Options::default() };
         let limit = |text: &str| {
-            let header = (HeaderName::from_static("grpc-timeout"), text.parse().unwrap());
+            let header = (HeaderName::from_static("grpc-timeout"), text.as_bytes().try_into().unwrap());
             options.time_limit(&HeaderMap::from_iter([header])).unwrap()
         };
 

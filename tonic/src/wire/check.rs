@@ -76,14 +76,15 @@ mod tests {
         for _ in 0..rng.usize(1..8) {
             let name = rng.choice(["te", "content-type", "grpc-status", "a", "b-bin"]).unwrap();
             let value = rng.choice(["trailers", "application/grpc", "0", "", "é \t"]).unwrap();
-            headers.append(name, value.parse().unwrap());
+            headers.append(name, value.as_bytes().try_into().unwrap());
         }
         headers
     }
 
     #[test]
     fn drawn_pieces_come_back_and_damaged_ones_do_no_harm() {
-        for seed in 0..300 {
+        let seeds = if std::env::var_os("UCRPC_LONG").is_some() { 30_000 } else { 300 };
+        for seed in 0..seeds {
             let rng = &mut Rng::with_seed(seed);
             let then = if rng.bool() { Then::More } else { Then::End(rng.bool().then(|| draw_headers(rng))) };
             let chunk = Chunk { data: (0..rng.usize(..20)).map(|_| rng.u8(..)).collect(), then };
