@@ -54,7 +54,8 @@ impl Channel {
     ///
     /// # Errors
     ///
-    /// The reason why none could be opened.
+    /// The reason why none could be opened. If either side does not answer in time, that is `ERPCTIMEDOUT`, although calls may
+    /// already work over TCP. The channel goes on connecting, so you can wait again.
     pub async fn connected(&self) -> Result<(), Status> {
         self.inner.open(Deadline::NEVER, true).await
     }
