@@ -50,7 +50,7 @@ impl Cause {
             Self::Slow => "check the link's rate, the PCIe slot and other load",
             Self::Untested => "a test needs two hosts",
             Self::LinkErrors => "check the cable and the transceivers",
-            Self::Differs => "configure all hosts alike",
+            Self::Differs => "configure all hosts alike, unless they are meant to differ",
         }
     }
 
