@@ -245,6 +245,9 @@ pub async fn a_cluster_calls_servers_of_ucrpc() {
     let mut reached = std::collections::HashSet::new();
     while reached.len() < 2 {
         reached.insert(ask(&client, "local").await.unwrap());
+    }
+
+    for _ in &servers {
         let (replies, _) =
             open(&client, crate::puppet::single(), stream::repeat(Ok(sized(100_000))).take(3).boxed()).await;
         assert_eq!(replies.map(Result::unwrap).count().await, 3);
