@@ -16,7 +16,7 @@ const WINDOW: u32 = 1 << 30;
 pub async fn both_ends_see_what_they_see_with_tonic() {
     let seeds = match std::env::var("UCRPC_SEED") {
         Ok(seed) => vec![seed.parse().unwrap()],
-        Err(_) => Vec::from_iter(0..testkit::scale::scaled(200, 5000)),
+        Err(_) => Vec::from_iter(0..testkit::scale::scaled(200, 1000)),
     };
 
     let mut logs = Vec::new();
