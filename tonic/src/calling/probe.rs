@@ -199,7 +199,7 @@ impl Drop for Probe {
 
         self.prober.state.send_replace(match self.result.take() {
             Some(Ok(tunnel)) => State::Open(Arc::new(tunnel)),
-            Some(Err(cause)) => absent(format!("no tunnel to this server: {cause}")),
+            Some(Err(cause)) => absent(format!("the server showed no tunnel when it was last asked: {cause}")),
             None => absent("the channel's runtime has stopped".into()),
         });
         self.prober.report();
