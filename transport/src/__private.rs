@@ -82,7 +82,7 @@ pub fn tcp_addresses(info: &ConnectionInfo) -> Option<TcpAddresses> {
     info.origin.as_deref().copied().or_else(|| Some(TcpAddresses { peer: info.peer?, local: info.local? }))
 }
 
-/// As [`Dispatcher::host`]. With `spin`, the task waits as a caller does, for up to that long after its last work.
+/// As [`Dispatcher::host`]. With `spin`, the task waits as a caller does whose wait policy has that time.
 ///
 /// # Errors
 /// As [`Dispatcher::host`].

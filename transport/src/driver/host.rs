@@ -27,7 +27,7 @@ struct Host {
     dispatcher: Arc<dispatcher::Shared>,
     handover: Arc<Handover<Box<Lent>>>,
     input: Input,
-    /// How long it may spin after its last work.
+    /// How long it may spin without yielding.
     spin: Option<Duration>,
 }
 

@@ -27,6 +27,13 @@ use crate::{
 /// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
 const HOST_TURNS: usize = 3;
 
+/// A host waits this many times as long as a caller, so that it outlasts a client which has to wake up. Otherwise two sides that have
+/// paused would keep each other from ever spinning again.
+const PATIENCE: u32 = 4;
+
+/// For the same reason, its pauses have at most so many waits.
+const MAX_PAUSE: u32 = 256;
+
 /// What makes a host run the loop again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hosted {
@@ -62,7 +69,7 @@ impl Signals {
 }
 
 impl Lent {
-    /// Runs the loop for its host, which may `spin` for so long after its last work.
+    /// Runs the loop for its host, which may `spin` for so long without yielding.
     pub(crate) fn run_for_host(
         &mut self,
         handover: &Handover<Box<Self>>,
@@ -81,8 +88,8 @@ impl Lent {
 
         let spin = spin.filter(|_| self.host_state != HostState::Waiting || handover.signals().demand.ask(|| true));
         let is_idle = match spin {
-            Some(budget) => {
-                self.host_state = self.spin(handover, now, budget);
+            Some(spin) => {
+                self.host_state = self.spin(handover, now, spin);
                 self.host_state == HostState::Waiting
             }
             None => self.run_until_idle(handover),
@@ -116,12 +123,13 @@ impl Lent {
     }
 
     /// Runs turns until other tasks should run, or spinning is over.
-    fn spin(&mut self, handover: &Handover<Box<Self>>, began: Instant, budget: Duration) -> HostState {
+    fn spin(&mut self, handover: &Handover<Box<Self>>, began: Instant, spin: Duration) -> HostState {
+        let budget = spin.saturating_mul(PATIENCE);
         let was_armed = self.host_state == HostState::Waiting || self.arms_while_serving();
         let mut has_worked = self.host_state != HostState::Waiting;
         let mut run = Run { began, budget, company: Company::Waiters, is_remote: false };
         if let HostState::Serving { since } = self.host_state {
-            self.has_slow_tasks = began > since + budget;
+            self.has_slow_tasks = began - since > budget;
             // The worker has run its tasks, and the answers that leave now are likely to bring the next requests.
             if self.core.borrow().has_queued_work() {
                 run.company = Company::Alone;
@@ -164,13 +172,14 @@ impl Lent {
             }
 
             match step {
+                Step::Turn | Step::OfferCore if core.borrow().io.now - began > spin => return HostState::Spinning,
                 Step::Turn | Step::OfferCore => {}
                 Step::Leave(_) if progress == Progress::Read => {
                     return HostState::Serving { since: core.borrow().io.now };
                 }
                 Step::Leave(_) => return HostState::Spinning,
                 Step::GiveBack { pause } => {
-                    handover.signals().demand.pause(pause);
+                    handover.signals().demand.pause(pause.min(MAX_PAUSE));
                     return HostState::Waiting;
                 }
             }
