@@ -215,7 +215,9 @@ impl Replies {
 
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse) -> Streaming<T> {
         let next = move |cx: &mut Context<'_>| {
-            self.check_deadline(cx)?;
+            if self.deadline.is_some() {
+                self.check_deadline(cx)?;
+            }
             self.reader.poll_pieces(cx)
         };
         Streaming::decode(decode_streamed_response, next).with_response(response)

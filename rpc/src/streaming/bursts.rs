@@ -11,7 +11,7 @@ use super::byte_stream::StreamWriter;
 use super::messages::Streaming;
 use crate::Status;
 use crate::streams::UnsentBytes;
-use crate::wire::pack::{MAX_PACK, MAX_PACKED};
+use crate::wire::pack::MAX_PACKED;
 use crate::wire::{MessageBuf, Segments};
 
 /// The work of one burst, in packed messages. After it, other tasks of the dispatcher get their turn.
@@ -113,9 +113,7 @@ impl StreamWriter {
         work: &mut usize,
         cx: &mut Context<'_>,
     ) -> Result<ControlFlow<Burst, T>, Unsent> {
-        while let Some(room) = self.stream().room_for_pack() {
-            let mut buffer = [0; MAX_PACK];
-            let mut packer = self.stream().packer(&mut buffer, room);
+        while let Some(mut packer) = self.stream().packer() {
             while packer.pack.add(&message) {
                 drop(message);
                 *work += 1;

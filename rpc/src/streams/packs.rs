@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::core::StreamCore;
 use super::state::{SendState, StreamState};
+use crate::wire::StreamFrameMeta;
 use crate::wire::pack::{Contents, MAX_PACK, PACK, PackWriter};
-use crate::wire::{MessageBuf, StreamFrameMeta};
 use crate::{Code, Status};
 
 /// A reader offers packs from this message on, as soon as two wait. So short and interactive streams cost no further frame.
@@ -19,7 +19,7 @@ const OFFER_FROM: u64 = 16;
 /// messages are written.
 pub(crate) struct Packer<'a> {
     stream: &'a Arc<StreamCore>,
-    pub(crate) pack: PackWriter<'a>,
+    pub(crate) pack: PackWriter,
 }
 
 impl Drop for Packer<'_> {
@@ -28,7 +28,7 @@ impl Drop for Packer<'_> {
         if messages == 0 {
             return;
         }
-        let mut data = MessageBuf::copy_from_slice(self.pack.data(), 0);
+        let data = self.pack.finish();
 
         // If the stream has ended meanwhile, the writer's next step finds that out.
         let state = &mut *self.stream.lock();
@@ -39,19 +39,17 @@ impl Drop for Packer<'_> {
 }
 
 impl StreamCore {
-    /// What the next pack may hold, if there may be one. The caller must have the stream's next message.
-    pub(crate) fn room_for_pack(&self) -> Option<Contents> {
+    /// Begins a pack, if the peer reads packs. The caller must have the stream's next message.
+    pub(crate) fn packer(self: &Arc<Self>) -> Option<Packer<'_>> {
         let state = self.lock();
         if !state.peer_reads_packs || state.send() != SendState::Open || !self.may_ask_ahead() {
             return None;
         }
 
         let limit = |room: u64| room.min(MAX_PACK as u64) as usize;
-        Some(Contents { messages: limit(state.grants.room()), bytes: limit(state.wire.room_with_frames_of(MAX_PACK)?) })
-    }
-
-    pub(crate) fn packer<'a>(self: &'a Arc<Self>, buffer: &'a mut [u8; MAX_PACK], room: Contents) -> Packer<'a> {
-        Packer { stream: self, pack: PackWriter::new(buffer, room) }
+        let messages = limit(state.grants.room());
+        let bytes = limit(state.wire.room_with_frames_of(MAX_PACK)?);
+        Some(Packer { stream: self, pack: PackWriter::new(Contents { messages, bytes }) })
     }
 
     /// Offers packs to the peer, if that is due after the message that has just arrived.

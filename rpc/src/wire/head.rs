@@ -151,6 +151,23 @@ impl MessageBuf {
         this
     }
 
+    /// Room for a message of up to `len` bytes. It has those of earlier messages, so [`Self::truncate`] must follow the writing.
+    pub(super) fn unwritten(len: usize) -> Self {
+        Self::with_len(len, 0)
+    }
+
+    /// The room of [`Self::unwritten`].
+    #[inline]
+    pub(super) fn room(&mut self) -> &mut [u8] {
+        let Parts { buf, start, end, .. } = self.parts();
+        &mut buf[*start..*end]
+    }
+
+    pub(super) fn truncate(&mut self, len: usize) {
+        let parts = self.parts();
+        parts.end = parts.end.min(parts.start + len);
+    }
+
     /// A message that is serialized already, to be sent again. Large ones are not copied.
     pub(crate) fn again(message: &Segments, names: usize) -> Self {
         let (first, rest) = match message.pieces() {

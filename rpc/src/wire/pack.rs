@@ -6,7 +6,7 @@
 use bytes::{Buf, Bytes};
 use prost::Message;
 
-use super::StreamFrameKind;
+use super::{MessageBuf, StreamFrameKind};
 
 /// The kind of a pack. Without data, it says that its sender reads packs. Peers that do not know the kind ignore that.
 pub(crate) const PACK: StreamFrameKind = StreamFrameKind::Other(124);
@@ -52,16 +52,16 @@ pub(crate) fn take_first(pack: &mut Bytes) -> Bytes {
 }
 
 /// Serializes messages into a pack.
-pub(crate) struct PackWriter<'a> {
-    buffer: &'a mut [u8; MAX_PACK],
+pub(crate) struct PackWriter {
+    buffer: MessageBuf,
     contents: Contents,
     /// What the peer allows. As on the stream, the last message may exceed the bytes.
     room: Contents,
 }
 
-impl<'a> PackWriter<'a> {
-    pub(crate) fn new(buffer: &'a mut [u8; MAX_PACK], room: Contents) -> Self {
-        Self { buffer, contents: Contents::default(), room }
+impl PackWriter {
+    pub(crate) fn new(room: Contents) -> Self {
+        Self { buffer: MessageBuf::unwritten(MAX_PACK), contents: Contents::default(), room }
     }
 
     #[inline]
@@ -74,8 +74,10 @@ impl<'a> PackWriter<'a> {
         self.contents.bytes + self.contents.messages * PREFIX
     }
 
-    pub(crate) fn data(&self) -> &[u8] {
-        &self.buffer[..self.len()]
+    /// Returns the pack's data. No further message fits then.
+    pub(crate) fn finish(&mut self) -> &mut MessageBuf {
+        self.buffer.truncate(self.len());
+        &mut self.buffer
     }
 
     /// Returns false if the message does not fit.
@@ -86,7 +88,7 @@ impl<'a> PackWriter<'a> {
             return false;
         }
         let at = self.len();
-        let Some(place) = self.buffer.get_mut(at..at + PREFIX + len) else { return false };
+        let Some(place) = self.buffer.room().get_mut(at..at + PREFIX + len) else { return false };
 
         let (prefix, mut rest) = place.split_at_mut(PREFIX);
         message.encode_raw(&mut rest);
@@ -129,19 +131,18 @@ mod tests {
     #[test]
     fn packs_use_all_their_room_and_return_their_messages() {
         let mut random = fastrand::Rng::with_seed(1);
-        let mut buffer = [0xff; MAX_PACK];
         let mut valid = 0;
         for _ in 0..2000 {
             let room = Contents { messages: random.usize(1..100), bytes: random.usize(1..6000) };
             let longest = [1, 30, 300, 1100][random.usize(..4)];
-            let mut writer = PackWriter::new(&mut buffer, room);
+            let mut writer = PackWriter::new(room);
             let mut sent = Vec::new();
             let mut bytes = 0;
             loop {
                 let message = vec![random.u8(..); random.usize(..longest)];
                 let len = message.encoded_len();
                 let is_allowed = sent.len() < room.messages && bytes < room.bytes;
-                let fits = is_allowed && len <= MAX_PACKED && writer.data().len() + PREFIX + len <= MAX_PACK;
+                let fits = is_allowed && len <= MAX_PACKED && writer.len() + PREFIX + len <= MAX_PACK;
                 assert_eq!(writer.add(&message), fits);
                 if !fits {
                     break;
@@ -150,13 +151,13 @@ mod tests {
                 bytes += len;
             }
             assert_eq!(writer.contents(), Contents { messages: sent.len(), bytes });
-            assert_eq!(unpack(writer.data()).unwrap_or_default(), sent);
+            let mut data = writer.finish().segments().into_bytes().to_vec();
+            assert_eq!(unpack(&data).unwrap_or_default(), sent);
 
-            let mut changed = writer.data().to_vec();
-            if let Some(byte) = random.choice(&mut changed) {
+            if let Some(byte) = random.choice(&mut data) {
                 *byte ^= 1 << random.u8(..8);
             }
-            valid += usize::from(unpack(&changed).is_some());
+            valid += usize::from(unpack(&data).is_some());
         }
         assert!((200..1800).contains(&valid), "both outcomes are tested: {valid}");
     }
