@@ -36,7 +36,7 @@ use crate::{
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
 /// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
 /// the default wait policy.
-const ROWS: [(&str, u64); 24] = [
+const ROWS: [(&str, u64); 25] = [
     ("default/tcp/64/64", 5_780),
     ("default/shm/64/64", 6_020),
     ("default/ucx/64/64", 6_610),
@@ -59,6 +59,7 @@ const ROWS: [(&str, u64); 24] = [
     ("usual/ucx/1/64", 24_770),
     ("waiting/tcp/64/64", 8_700),
     ("stream/tcp/64/64", 7_140),
+    ("burst/shm/1/64", 1_410),
     ("bare/tcp/64/4096", 12_450),
     ("attachment/tcp/64/4096", 16_510),
 ];
@@ -110,7 +111,7 @@ enum Waits {
 impl Waits {
     fn of(row: &str) -> Self {
         match row.split('/').next() {
-            Some("default" | "concurrent" | "working" | "watching") => Self::Default,
+            Some("default" | "concurrent" | "working" | "watching" | "burst") => Self::Default,
             _ => Self::Event,
         }
     }

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::stream::{self, StreamExt};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use ucrpc::{
     Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerBuilder, ServerInterceptor, SharedBuf,
@@ -33,6 +34,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
 const BLOCK: usize = 1 << 20;
 
+const BURST: usize = 1024;
+
 const WORK: Duration = Duration::from_micros(20);
 
 /// Which features the program uses.
@@ -49,6 +52,8 @@ pub(crate) enum Shape {
     Attachment,
     /// Each caller has a stream in both directions. It sends a message, and awaits the echo.
     Stream,
+    /// A call is one message of a stream, whose server has [`BURST`] of them ready at a time.
+    Burst,
     /// The server measures the latency of each call.
     Measured,
     /// The response has an attachment of [`BLOCK`] bytes from a `SharedBuf`, as a cache of blocks would have it.
@@ -71,13 +76,14 @@ impl FromStr for Shape {
             "waiting" => Ok(Self::Waiting),
             "attachment" => Ok(Self::Attachment),
             "stream" => Ok(Self::Stream),
+            "burst" => Ok(Self::Burst),
             "measured" => Ok(Self::Measured),
             "block" => Ok(Self::Block),
             "concurrent" => Ok(Self::Concurrent),
             "working" => Ok(Self::Working),
             "watching" => Ok(Self::Watching),
             _ => Err(format!(
-                "{name} is none of bare, usual, waiting, attachment, stream, measured, block, concurrent, working and watching"
+                "{name} is none of bare, usual, waiting, attachment, stream, burst, measured, block, concurrent, working and watching"
             )),
         }
     }
@@ -111,7 +117,13 @@ struct Service {
 impl Echo for Service {
     async fn echo(&self, cx: &mut CallContext, request: Payload) -> Result<Payload, Status> {
         match self.shape {
-            Shape::Bare | Shape::Stream | Shape::Measured | Shape::Concurrent | Shape::Working | Shape::Watching => {}
+            Shape::Bare
+            | Shape::Stream
+            | Shape::Burst
+            | Shape::Measured
+            | Shape::Concurrent
+            | Shape::Working
+            | Shape::Watching => {}
             Shape::Block => cx.set_attachment(self.block.clone()),
             Shape::Usual => {
                 cx.metadata().get("tenant").ok_or_else(|| Status::not_found("the call names no tenant"))?;
@@ -131,7 +143,10 @@ impl Echo for Service {
     }
 
     async fn chat(&self, _: &mut CallContext, requests: Streaming<Payload>) -> Result<Streaming<Payload>, Status> {
-        Ok(requests)
+        if self.shape != Shape::Burst {
+            return Ok(requests);
+        }
+        Ok(Streaming::new(requests.flat_map(|request| stream::iter(std::iter::repeat_n(request, BURST)))))
     }
 }
 
@@ -183,11 +198,13 @@ pub(crate) struct Caller {
     shape: Shape,
     client: EchoClient,
     stream: Option<(StreamSender<Payload>, Streaming<Payload>)>,
+    /// The messages that the server still owes for the last request on the stream.
+    owed: usize,
 }
 
 impl Clone for Caller {
     fn clone(&self) -> Self {
-        Self { shape: self.shape, client: self.client.clone(), stream: None }
+        Self { shape: self.shape, client: self.client.clone(), stream: None, owed: 0 }
     }
 }
 
@@ -210,7 +227,7 @@ impl Caller {
             let mut events = client.chat(requests).await.expect("the stream opens");
             tokio::spawn(async move { (events.next().await, sender) });
         }
-        Self { shape, client, stream: None }
+        Self { shape, client, stream: None, owed: 0 }
     }
 
     /// Sends the payload, and returns the length of its echo.
@@ -238,7 +255,7 @@ impl Caller {
                 let message = request(payload.slice(..payload.len().min(64)));
                 self.client.echo(message).attachment(payload).await?.attachment().len()
             }
-            Shape::Stream => {
+            Shape::Stream | Shape::Burst => {
                 let (requests, responses) = match &mut self.stream {
                     Some(stream) => stream,
                     unopened => {
@@ -246,7 +263,11 @@ impl Caller {
                         unopened.insert((sender, self.client.chat(requests).await?))
                     }
                 };
-                requests.send(request(payload)).await?;
+                if self.owed == 0 {
+                    requests.send(request(payload)).await?;
+                    self.owed = if self.shape == Shape::Burst { BURST } else { 1 };
+                }
+                self.owed -= 1;
                 responses.next().await.expect("the stream is open")?.bytes.len()
             }
         })
