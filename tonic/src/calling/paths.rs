@@ -76,7 +76,8 @@ impl Paths {
                 }
             }
         }
-        over_grpc(prober, grpc, Request::from_parts(head, Body::new(body))).await
+        // The box keeps this future small for calls through the tunnel, which copy it.
+        Box::pin(over_grpc(prober, grpc, Request::from_parts(head, Body::new(body)))).await
     }
 }
 
