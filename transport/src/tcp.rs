@@ -92,13 +92,6 @@ impl Stream {
         Ok((Self::Unix(a), Self::Unix(b)))
     }
 
-    /// Takes a socket that the application has accepted.
-    pub(crate) fn adopt(socket: std::net::TcpStream) -> io::Result<Self> {
-        socket.set_nonblocking(true)?;
-        SocketOptions::default().set_tcp(&SockRef::from(&socket))?;
-        Ok(Self::Tcp(Uninherited::from(TcpStream::from_std(socket))))
-    }
-
     /// Whether there is something to read: bytes, an error or the end.
     pub(crate) fn has_data(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;

@@ -21,7 +21,6 @@ use std::{
 
 use atomic_waker::AtomicWaker;
 
-use self::hosted::HostState;
 pub(super) use self::hosted::Hosted;
 use crate::{
     WaitPolicy,
@@ -47,6 +46,20 @@ const LAST_TURNS: usize = 4;
 
 /// How many batches of frames the protocols read after one turn.
 const READS_PER_TURN: usize = 8;
+
+/// How the host's last run has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HostState {
+    Waiting,
+    /// It has yielded during a spin.
+    Spinning,
+    /// It has read frames, and has yielded to the tasks that handle them.
+    Serving {
+        since: Instant,
+    },
+    /// It has found work for the thread.
+    Recalled,
+}
 
 /// The part of a lending dispatcher that any thread may use.
 pub(crate) struct Signals {

@@ -2,6 +2,7 @@
 
 use std::{io, time::Duration};
 
+use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
 use super::Stream;
@@ -70,6 +71,13 @@ pub(crate) fn set_keepalive(socket: &SockRef<'_>, keepalive: &Keepalive) -> io::
 }
 
 impl Stream {
+    /// Takes a socket that the application has accepted.
+    pub(crate) fn adopt(socket: std::net::TcpStream) -> io::Result<Self> {
+        socket.set_nonblocking(true)?;
+        SocketOptions::default().set_tcp(&SockRef::from(&socket))?;
+        Ok(Self::Tcp(TcpStream::from_std(socket).into()))
+    }
+
     /// Turns on the kernel's keepalive, for a peer without ucrpc's heartbeat. Does nothing for a Unix socket, whose peer
     /// can't disappear silently.
     pub(crate) fn set_keepalive(&self, keepalive: &Keepalive) -> io::Result<()> {

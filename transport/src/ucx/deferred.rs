@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{
     ids::EndpointId,
-    op::{Mode, Payload},
+    payload::{Mode, Payload},
     readable::Wait,
 };
 

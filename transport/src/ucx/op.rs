@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use ucx_sys as sys;
 
-use super::{callback, copying::Span, mapping::Access, window::Window, worker::Core};
+use super::{callback, copying::Span, mapping::Access, payload::Payload, window::Window, worker::Core};
 use crate::{buffer::RecvBuf, memory::PoolBuf};
 
 /// How many free operations to keep for reuse.
@@ -24,34 +24,6 @@ pub(crate) enum Sent {
     Done,
     /// [`super::Event::SendDone`] will follow exactly once.
     Pending,
-}
-
-/// How a payload is transferred. ucrpc always decides this, never UCX.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// Together with the header. Above UCX's fragment size, the receiving UCX allocates the whole length that the peer
-    /// claims.
-    Eager,
-    /// The receiver gets an announcement and fetches the payload.
-    Rendezvous,
-}
-
-/// A contiguous payload that the operation owns.
-#[derive(Debug)]
-pub(crate) enum Payload {
-    /// Shared memory of the application.
-    Bytes(Bytes),
-    /// A pool buffer, registered with the device if the device needs that.
-    Pool(PoolBuf),
-}
-
-impl Payload {
-    pub(crate) fn as_slice(&self) -> &[u8] {
-        match self {
-            Self::Bytes(bytes) => bytes,
-            Self::Pool(buf) => buf,
-        }
-    }
 }
 
 /// The parameters that every operation has.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{
     lent::Returns,
     mapping::Access,
-    op::{Mode, Payload},
+    payload::{Mode, Payload},
     registry::{Plan, Registry, Route},
 };
 use crate::memory::{Pool, PoolBuf, Preparation};

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Lent, Marked, Signals, needs_thread, turn};
+use super::{HostState, Lent, Marked, Signals, needs_thread, turn};
 use crate::{
     driver::{
         core::Core,
@@ -42,20 +42,6 @@ pub(crate) enum Hosted {
     /// Its worker, after the other tasks.
     Spins,
     /// The thread, when that has had its turn.
-    Recalled,
-}
-
-/// How the host's last run has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum HostState {
-    Waiting,
-    /// It has yielded during a spin.
-    Spinning,
-    /// It has read frames, and has yielded to the tasks that handle them.
-    Serving {
-        since: Instant,
-    },
-    /// It has found work for the thread.
     Recalled,
 }
 
