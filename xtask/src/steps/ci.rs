@@ -67,12 +67,13 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "verbs",
-        about: "on the simulated card: what a call costs, ucrpc fabric, the generated conversations, and the newest UCX",
+        about: "on the simulated card: costs, paths, ucrpc fabric, tonic, the generated conversations, and the newest UCX",
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "cargo xtask card cargo test --workspace --test verbs",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card cargo test --workspace --test verbs",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
+            "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             // These have the default deadlines for handshakes. Under the limit, UCX starts quickly enough on a busy machine too.
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
@@ -81,6 +82,7 @@ pub(super) const STEPS: &[Step] = &[
         long: Long::Runs(&[
             "cargo xtask card cargo test --workspace --test verbs",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored",
+            "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 cargo xtask card \
              cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",

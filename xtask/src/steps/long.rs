@@ -19,6 +19,13 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "tonic",
+        about: "ucrpc-tonic builds with each of tonic's features, with the oldest tonic, and with the oldest Rust",
+        needs: &[OLD_RUST, VENV],
+        builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/tonic-features.sh"],
+        ..STEP
+    },
+    Step {
         name: "aarch64",
         about: "short suites of the bindings, the transport and its contract on an emulated aarch64",
         needs: &[OLD_RUST, OLD_RUST_FOR_AARCH64, AARCH64_TOOLS],
