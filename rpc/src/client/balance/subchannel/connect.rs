@@ -173,6 +173,7 @@ impl Dialler {
                 Some(pause) => pause,
                 None => match self.open_faster(&conn).await? {
                     Ok(new) if self.lock()?.retry.prefers(new.route, new.has_other_cause_than(&conn)) => {
+                        self.log_move(route, &new);
                         return Some(new);
                     }
                     Ok(new) => self.pause_after(new.route)?,
@@ -184,6 +185,15 @@ impl Dialler {
             };
             // Streams wait for one attempt only.
             self.publish(self.inner.upgrade()?, &conn, Upgrade::None)?;
+        }
+    }
+
+    /// Says that a channel has got the RDMA path that an `earlier` handshake has missed.
+    fn log_move(&self, earlier: Route, new: &Opened) {
+        let Some(info) = new.dial.connection.info() else { return };
+        if new.route.is_rdma && !earlier.has_yet_to_try() {
+            let address = &self.subchannel.endpoint.address;
+            log!(info, %address, transport = %info.transport, "calls move to a faster connection");
         }
     }
 
