@@ -192,8 +192,8 @@ for name in $suites; do
     run_suite "$name"
     # The other suites test our own code, or work around faults of the system's UCX.
     case $name in contract | rpc | remapped | registration | packets | ports | doctor) ;; *) continue ;; esac
-    # The short forms of these two ask nothing of UCX that `contract` and `registration` have not asked.
-    case ${UCRPC_RDMA_SHORT:+short}/$name in short/rpc | short/ports) continue ;; esac
+    # In CI, the newest UCX also runs on the simulated card, but that neither pins pages nor has small packets.
+    case ${UCRPC_RDMA_SHORT:+short}/$name in short/contract | short/rpc | short/registration | short/ports) continue ;; esac
     for library in ${UCRPC_RDMA_UCX:-}; do
         # The long forms of contract and rpc take the most time, so other versions get their short ones.
         UCRPC_UCX_LIBRARY=$library part=${UCRPC_RDMA_CASES:-$short_contract} rpc_part=${UCRPC_RDMA_CASES:-$short_rpc} run_suite "$name"

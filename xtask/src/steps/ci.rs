@@ -2,9 +2,9 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, LIBCLANG,
-    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK,
-    UCX, UCX_HEADERS, UCX_UTILS, VALGRIND, VENV, VERBS_HEADERS,
+    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, MDBOOK,
+    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX,
+    UCX_HEADERS, UCX_UTILS, VALGRIND, VENV, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -173,8 +173,9 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "features",
-        about: "the libraries build without features, and with each one alone",
+        about: "the libraries build without features, and in the long form with each one alone",
         builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh"],
+        long_adds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh each"],
         ..STEP
     },
     Step {
@@ -182,13 +183,6 @@ pub(super) const STEPS: &[Step] = &[
         about: "ucx_sys with libucp linked at build time",
         needs: &[UCX, UCX_HEADERS],
         builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features link"],
-        ..STEP
-    },
-    Step {
-        name: "bindgen",
-        about: "the committed bindings match the installed headers",
-        needs: &[UCX, UCX_HEADERS, LIBCLANG],
-        builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features bindgen"],
         ..STEP
     },
     Step {

@@ -3,7 +3,8 @@
 use super::step::{STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, ISCSI, JQ, LAUNCHERS,
-    MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VENV, VERBS,
+    LIBCLANG, MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, UCX_HEADERS, VALGRIND, VENV,
+    VERBS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -23,6 +24,13 @@ pub(super) const STEPS: &[Step] = &[
         about: "ucrpc-tonic builds with each of tonic's features, with the oldest tonic, and with the oldest Rust",
         needs: &[OLD_RUST, VENV],
         builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/tonic-features.sh"],
+        ..STEP
+    },
+    Step {
+        name: "bindgen",
+        about: "the committed bindings match the installed headers",
+        needs: &[UCX, UCX_HEADERS, LIBCLANG],
+        builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features bindgen"],
         ..STEP
     },
     Step {
