@@ -256,6 +256,40 @@ def test_a_call_by_name_is_refused_only_for_an_argument_that_becomes_the_model_a
             by_name(x=np.ones(1), typed=Prompts({"a": [sent]}), plain={"text": "b"})
 
 
+def test_an_extra_field_replaces_no_field() -> None:
+    class Sampling(BaseModel, extra="allow"):
+        top_k: int = Field(1, alias="topK")
+
+    with Remote(Sampling) as remote:
+        harmless = Sampling.model_validate({"topK": 2, "seed": 7})
+        assert remote.echo(harmless) == harmless
+        for fields in ({"topK": 2, "top_k": 9}, {"top_k": 9}):
+            with pytest.raises(ucrpc.InvalidArgument, match=r"would replace Sampling\.top_k"):
+                remote.echo(Sampling.model_validate(fields))
+
+
+def test_a_constraint_edits_no_text() -> None:
+    class Tag(BaseModel):
+        text: Annotated[str, pydantic.StringConstraints(to_lower=True)]
+
+    with Remote(Tag) as remote:
+        assert remote.echo(Tag(text="B")).text == "b"
+        with pytest.raises(ucrpc.InvalidArgument, match=r"changes Tag\.text"):
+            remote.echo(Tag.model_construct(text="B"))
+
+
+@pytest.mark.skipif(pydantic.VERSION.startswith("2.11."), reason="this pydantic has no exclude_if")
+@pytest.mark.parametrize("hint", [int, int | str])
+def test_a_field_that_its_condition_excludes_gets_one_warning(hint: Any, caplog: pytest.LogCaptureFixture) -> None:
+    class Limit(BaseModel):
+        count: hint = Field(5, exclude_if=lambda it: it in (0, 5))
+
+    with Remote(Limit) as remote:
+        for sent, arrives, warnings in [(1, 1, 0), (5, 5, 0), (0, 5, 1), (0, 5, 1)]:
+            assert remote.echo(Limit(count=sent)).count == arrives
+            assert sum("excluded field 'count'" in it for it in caplog.messages) == warnings
+
+
 def test_what_worked_by_a_documented_rule_is_not_refused() -> None:
     class Urgent(Pause):
         level: int = 1

@@ -48,7 +48,7 @@ class Audit:
 
         # Each is dropped after its warning.
         self._untyped = Search(root, lambda it: Any in (it.kind, it.keys and it.keys.kind)) or None
-        self._excluding = Search(root, lambda it: is_model(it.kind) and _excluded(it.kind)) or None
+        self._excluding = Search(root, lambda it: is_model(it.kind) and _may_exclude(it.kind)) or None
         self._outermost = Search(root, lambda it: is_model(it.kind), False)
         has_inner = any(is_model(it.kind) for it in Search(root, lambda it: is_model(it.kind)).above)
         self._nesting = Search(root, lambda it: is_model(it.kind)) if has_inner else None
@@ -73,7 +73,7 @@ class Audit:
             self._warn("has integer keys under Any, which arrive as strings: annotate them, as in dict[int, Any]")
 
         for shape, model in self._excluding.find(value, samples=True) if self._excluding else ():
-            if isinstance(model, shape.kind) and (names := _excluded(shape.kind) & model.model_fields_set):
+            if isinstance(model, shape.kind) and (names := _lost_by_exclusion(shape.kind, model)):
                 self._excluding = None
                 self._warn(f"has the excluded field {min(names)!r} of {shape.kind.__name__}, which does not travel")
                 break
@@ -197,8 +197,20 @@ def _reason(error: Any) -> str:
     return " at ".join([str(first["msg"]), *(f"`{it}`" for it in first["loc"][-1:] if isinstance(it, str))])
 
 
-def _excluded(model: Any) -> set[str]:
-    return {name for name, it in model.model_fields.items() if it.exclude}
+def _may_exclude(kind: Any) -> bool:
+    # pydantic 2.11 has no `exclude_if`.
+    return any(it.exclude or getattr(it, "exclude_if", None) for it in kind.model_fields.values())
+
+
+def _lost_by_exclusion(kind: Any, model: Any) -> set[str]:
+    lost = set()
+    for name in kind.model_fields.keys() & model.model_fields_set:
+        field = kind.model_fields[name]
+        condition = getattr(field, "exclude_if", None)
+        value = vars(model).get(name)
+        if field.exclude or (condition and condition(value) and not _are_equal(value, field.default)):
+            lost.add(name)
+    return lost
 
 
 def _ignores_unknown(kind: Any) -> bool:
@@ -258,6 +270,15 @@ def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
     is_option = len(shape.options) > 1 and type(sent) in map(_class_of, shape.options)
     if (is_option and type(got) is not type(sent)) or (is_record and not isinstance(sent, type(got))):
         return f"{path} has the type {type(sent).__name__}, and would get {type(got).__name__}: {_AMBIGUOUS}"
+
+    if is_model(shape.kind) and isinstance(sent, shape.kind):
+        for name, extra in (sent.model_extra or {}).items():
+            if name in shape.fields and not _are_equal(extra, vars(sent).get(name)):
+                return f"an extra field of that name would replace {path}.{name}: set the field by its alias"
+        if lost := _lost_by_exclusion(shape.kind, sent):
+            ours = [it for it in ours if it[0] not in lost]
+            if not ours:
+                return None
 
     changed = f"a validator or a serializer changes {path}: validating a valid value again must keep it"
     if not (ours and theirs) or isinstance(sent, Set):

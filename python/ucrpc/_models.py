@@ -9,6 +9,7 @@ from ._shapes import Search, Shape, is_model, shape_of
 from ._unset import Unset
 
 _SCALARS = (str, int, float, bool, type(None))
+_EDITS_OF_TEXT = ("to_lower", "to_upper", "strip_whitespace", "str_to_lower", "str_to_upper", "str_strip_whitespace")
 
 
 class Restorer:
@@ -45,7 +46,11 @@ class Restorer:
         has_hook = any(isinstance(it.get("post_init"), str | bool) and it["post_init"] for it in nodes)
         self.runs_code = has_init or has_hook or any(it.startswith("function-") for it in kinds)
         """Validators or serializers see the values."""
-        self.may_change = self.runs_code or "union" in kinds
+
+        edits_text = any(it.get(key) is True for it in nodes for key in _EDITS_OF_TEXT)
+        # An extra field can have the name of a field with an alias.
+        may_collide = bool(aliases) and any(it.get("extra_fields_behavior") == "allow" for it in nodes)
+        self.may_change = self.runs_code or "union" in kinds or edits_text or may_collide
 
     def restore(self, plain: Any, converted: dict[str, Any], unset: Unset) -> Any:
         """`converted` replaces some of the fields in `plain`."""
