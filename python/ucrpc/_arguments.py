@@ -106,6 +106,10 @@ class Signature:
                 found = f"an array of {value.dtype}" if isinstance(value, np.ndarray) else type(value).__name__
                 raise InvalidArgument(f"the argument {name!r} must be {inspect.formatannotation(hint)}, not {found}")
 
+    def check_form(self, name: str, plain: Any) -> None:
+        """Checks an argument whose arrays do not have their content yet, so no code of the program may see it."""
+        self.apply_annotations({name: plain}, b"")
+
 
 class TypedSignature(Signature):
     """A function whose values arrive as its annotations say."""
@@ -175,6 +179,15 @@ class TypedSignature(Signature):
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
         return result
+
+    def check_form(self, name: str, plain: Any) -> None:
+        converter = self._slots[name if self._others is None or name in self._named else self._others].converter
+        if converter.runs_code:
+            return
+        try:
+            converter.convert(plain, NOTHING)
+        except Malformed as error:
+            raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
 
     def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING

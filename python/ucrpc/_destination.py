@@ -67,7 +67,7 @@ class Destination:
             raise InvalidArgument(f"the server's {error}") from None
 
         if self._is_exact:
-            _refuse_others(request, {name: it for name, it in references.items() if name in chosen})
+            self._check_exactly(request, {name: it for name, it in references.items() if name in chosen})
 
         if targets:
             cx._claim = _native.Claim(list(targets.values()), cx._request.claim)
@@ -89,11 +89,15 @@ class Destination:
         self._signature.apply_annotations(arguments, request.message)
         return arguments, references
 
-
-def _refuse_others(request: Incoming, references: dict[str, set[str]]) -> None:
-    for name, arrays in references.items():
-        if others := arrays - request.placed():
-            raise InvalidArgument(f"the server's into has no place for {len(others)} of the arrays in {name!r}")
+    def _check_exactly(self, request: Incoming, references: dict[str, set[str]]) -> None:
+        """Each of these arguments must fit its annotation with the targets in place of its arrays."""
+        placed = request.placed()
+        parsed = _json.parse(request.message)
+        for name, arrays in references.items():
+            if others := arrays - placed.keys():
+                raise InvalidArgument(f"the server's into has no place for {len(others)} of the arrays in {name!r}")
+            [plain] = _json.resolve([parsed[name]], placed, self._signature.max_repeated)
+            self._signature.check_form(name, plain)
 
 
 async def _at_once(steps: Steps[Any]) -> Any:

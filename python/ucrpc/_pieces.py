@@ -122,8 +122,8 @@ class Incoming:
         for path, name in _targets.match(into, self._forms, self.message, what).items():
             self._targets[name].append(into[path])
 
-    def placed(self) -> Set[str]:
-        return self._targets.keys()
+    def placed(self) -> dict[str, Array]:
+        return {name: targets[0] for name, targets in self._targets.items()}
 
     def read_until(self, needed: Set[str]) -> Steps[None]:
         """Reads these arrays, and all before them."""

@@ -177,7 +177,8 @@ class Service(Servable):
 
         - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
           written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
-          parameter that it names. A later failure may leave the arrays partly written, as `Context.has_written` shows.
+          parameter that it names, and so does another value there that does not fit an annotation without classes.
+          A later failure may leave the arrays partly written, as `Context.has_written` shows.
         - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
           other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
           The first wait of more than 1 s gets a warning in the log.

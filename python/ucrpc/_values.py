@@ -119,6 +119,8 @@ class Converter:
         self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
         self.may_copy = self.has_models or any(isinstance(it, kinds.ByteArrayType) for it in parts)
         """Each reference to an array may become a copy of it."""
+        self.runs_code = self.has_models or any(isinstance(it, kinds.DataclassType | kinds.StructType) for it in parts)
+        """A validator or a `__post_init__` may see the values."""
         self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
 
         # Values of this type need no conversion, unless they are arrays with other elements.
