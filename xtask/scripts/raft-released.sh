@@ -23,6 +23,7 @@ build() (
     rm -rf "$home"
     mkdir -p "$home/source"
     git archive "$release" | tar -x -C "$home/source"
+    profiles=$(sed -n '/^\[profile/,$p' raft/Cargo.toml)
     cd "$home/source/raft"
 
     # Cargo would take today's build of ucblk for the release's if their names, versions and relative paths are equal.
@@ -32,25 +33,17 @@ build() (
     chmod +x "$wrapper"
 
     # Other people's crates come from today's build, if their features and profiles agree. `--examples` selects those of the tests.
-    set -- --profile "$profile" --config profile.dev.opt-level=1 --config 'profile.dev.package."*".codegen-units=1'
-    own="ucblk ucrpc-openraft ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build"
+    sed -i '/^\[profile/,$d' Cargo.toml
+    echo "$profiles" >>Cargo.toml
     if [ "$release" = 89063b0 ]; then
-        # Macros are not optimised, as in today's profile.
-        sed -i '/^opt-level = 1$/d' Cargo.toml
         # These are the features that hyper adds to today's build. The lock file keeps its versions.
         sed -i -e '/^\[dev-dependencies\]/a futures-core = "0.3"' \
             -e '/^\[dev-dependencies\]/a smallvec = { version = "1", features = ["const_new"] }' ucblk/Cargo.toml
         sed -i 's/^tokio = { workspace = true, features = \[/&"default", /' ucblk/Cargo.toml
-    else
-        own="$own ucrpc-http"
     fi
 
-    # For the tests, the release's own ucrpc is built without optimization, which takes a fraction of the time.
-    for package in $own; do
-        set -- "$@" --config "profile.dev.package.$package.opt-level=0"
-    done
     CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$home/out RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_INCREMENTAL=0 \
-        cargo build --bins --examples "$@"
+        cargo build --bins --examples --profile "$profile"
 )
 
 # An interrupted or concurrent run never leaves half of a program.

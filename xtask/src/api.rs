@@ -14,20 +14,17 @@ const LISTS: &str = "tests/api";
 /// A workspace with libraries.
 struct Workspace {
     folder: &'static str,
-    /// Where its lints have checked the dependencies.
-    build_dir: &'static str,
-    /// With an example, the dependencies have the features that they have for clippy, and need not be checked again.
-    example: &'static str,
+    /// Makes the command that describes them in the folder's `target/api/doc`.
+    rustdoc: fn() -> Result<Command, String>,
     /// Each library, its package, and its folder.
     libraries: &'static [(&'static str, &'static str, &'static str)],
 }
 
-const MAIN: Workspace = Workspace { folder: ".", build_dir: "target/lint", example: "hello", libraries: LIBRARIES };
+const MAIN: Workspace = Workspace { folder: ".", rustdoc: main_rustdoc, libraries: LIBRARIES };
 
 const RAFT: Workspace = Workspace {
     folder: "raft",
-    build_dir: "raft/target",
-    example: "node",
+    rustdoc: || Ok(raft_rustdoc()),
     libraries: &[("ucrpc_openraft", "ucrpc-openraft", "raft/openraft")],
 };
 
@@ -93,10 +90,18 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
 
 /// Lets rustdoc describe the libraries. Returns the folder with the descriptions.
 fn describe(workspace: &Workspace) -> Result<std::path::PathBuf, String> {
-    let target = root().join(workspace.folder).join("target/api");
+    let status = (workspace.rustdoc)()?.current_dir(root()).stdin(Stdio::null()).status();
+    match status.map_err(|e| format!("cannot start rustdoc: {e}"))?.success() {
+        true => Ok(root().join(workspace.folder).join("target/api/doc")),
+        false => Err("rustdoc failed".to_owned()),
+    }
+}
+
+fn main_rustdoc() -> Result<Command, String> {
     let mut command = Command::new("cargo");
-    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", workspace.example]);
-    for (_, package, folder) in workspace.libraries {
+    // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
+    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", "hello"]);
+    for (_, package, folder) in LIBRARIES {
         let path = root().join(folder).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let features = features(&manifest).map(|feature| format!("{package}/{feature}"));
@@ -106,12 +111,14 @@ fn describe(workspace: &Workspace) -> Result<std::path::PathBuf, String> {
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
     command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-json.sh"));
-    command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join(workspace.build_dir));
-    let status = command.current_dir(root().join(workspace.folder)).stdin(Stdio::null()).status();
-    match status.map_err(|e| format!("cannot start cargo: {e}"))?.success() {
-        true => Ok(target.join("doc")),
-        false => Err("rustdoc failed".to_owned()),
-    }
+    command.env("CARGO_TARGET_DIR", root().join("target/api")).env("CARGO_BUILD_BUILD_DIR", root().join("target/lint"));
+    Ok(command)
+}
+
+fn raft_rustdoc() -> Command {
+    let mut command = Command::new("sh");
+    command.args(["xtask/scripts/raft.sh", "describe"]);
+    command
 }
 
 /// The features that a manifest declares.

@@ -210,18 +210,17 @@ pub(super) const STEPS: &[Step] = &[
         about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU and ext4",
         needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY, PROMETHEUS],
         builds: &[
-            "cd raft && cargo fmt --check",
-            "cd raft && cargo clippy --locked --workspace --all-targets -- -D warnings",
-            // As in the step `docs`, the example saves a second check of the dependencies.
-            "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --example node",
+            "sh xtask/scripts/raft.sh build",
+            // This also checks the documentation.
             "CARGO_TARGET_DIR=target/lint cargo run --quiet -p xtask --features api -- api --check --raft",
-            "cd raft && cargo test --no-run",
             "sh xtask/scripts/raft-released.sh",
         ],
-        lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
+        lines: &["sh xtask/scripts/raft.sh test"],
         long: Long::Runs(&[
+            // It needs tonic, and with that other features of most dependencies.
+            "cd raft && cargo clippy --locked -p raft-bench --all-targets -- -D warnings",
             "UCRPC_LONG=1 sh xtask/scripts/raft-released.sh",
-            "cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3",
+            "UCRPC_LONG=1 sh xtask/scripts/raft.sh test",
         ]),
         ..STEP
     },
