@@ -349,7 +349,8 @@ impl Plan {
 pub async fn run(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let mut bed = Bed::new("tcp", "--election-timeout 500 --checkpoint 1M --transfer-rate 1M");
-    bed.can_cut = true;
+    // The other seeds run the real program. The kinds of trouble do not depend on the leader.
+    bed.can_cut = Plan::draw(&mut rng.clone(), 0).troubles.iter().any(|(trouble, _)| *trouble == CutOff);
     let _mounts = pools::on_thin_disks(&bed, &[0, 1, 2, SPARE]).await;
     // A new variable would be dropped before the mounts, and could not remove its folder.
     bed = bed.with_volume("5M").await;
