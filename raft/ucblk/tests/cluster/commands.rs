@@ -342,11 +342,11 @@ pub async fn tls_admits_only_certificates() {
     bed.refuses(&format!("list {}", tls("stranger")), "no node answers").await;
 }
 
-pub async fn a_hundred_volumes_share_three_connections() {
+pub async fn many_volumes_share_three_connections(count: usize) {
     let mut bed = Bed::new("tcp", PATIENT);
     bed.start_all().await;
     let cluster = bed.cluster();
-    bed.create_many(100).await;
+    bed.create_many(count).await;
     let survey = cluster.survey().await;
     let use_volume = async |found| {
         let (disk, id) = (OpenVolume::open(&cluster, &found, false).await.unwrap(), found.volume.id);
@@ -357,7 +357,7 @@ pub async fn a_hundred_volumes_share_three_connections() {
     // An election would begin within this time.
     sleep(13_000).await;
     for (_, node) in cluster.survey().await.nodes() {
-        assert_eq!(node.replicas.len(), 100);
+        assert_eq!(node.replicas.len(), count);
         assert!(
             node.replicas
                 .iter()

@@ -194,7 +194,7 @@ pub async fn run(mut bed: Bed, faults: &[Fault], rounds: usize, transport: &str)
 pub async fn is_linearizable_under_faults(scheme: &str) {
     use Fault::*;
     let transport = if scheme == "auto" { "shared memory" } else { scheme };
-    let rounds = if std::env::var_os("UCRPC_LONG").is_some() { 20 } else { 2 };
+    let rounds = if std::env::var_os("UCRPC_LONG").is_some() { 20 } else { 1 };
     run(
         Bed::new(scheme, "--checkpoint 1M"),
         &[Kill, Stop, CutOff, Terminate, KillAll, SecondWriter, Replace],

@@ -33,11 +33,10 @@ pub async fn an_image_waits_for_room() {
 }
 
 /// At once, each image would get a piece only every 12 s, which counts as a stall.
-pub async fn many_images_arrive_one_at_a_time() {
-    const VOLUMES: usize = 12;
+pub async fn many_images_arrive_one_at_a_time(volumes: usize) {
     let mut bed = Bed::new("tcp", "--election-timeout 1500 --checkpoint 1M --transfer-rate 1M");
     bed.start_all().await;
-    bed.create_many(VOLUMES).await;
+    bed.create_many(volumes).await;
     bed.nodes.clear();
     bed.start(&[0, 1]).await;
     let cluster = bed.cluster();
@@ -61,7 +60,7 @@ pub async fn many_images_arrive_one_at_a_time() {
     })
     .await;
     // An election may interrupt a transfer.
-    assert!(replicas.iter().map(|info| info.transfers).sum::<u64>() < 2 * VOLUMES as u64);
+    assert!(replicas.iter().map(|info| info.transfers).sum::<u64>() < 2 * volumes as u64);
 }
 
 const MIB: u64 = 1 << 20;
