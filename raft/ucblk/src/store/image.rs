@@ -405,6 +405,11 @@ impl Image {
         let end = if range.end == self.size() { range.end } else { start.max(range.end - range.end % BLOCK_BYTES) };
 
         for part in [range.start..start, end..range.end].into_iter().filter(|part| !part.is_empty()) {
+            if rest == Rest::Trusted {
+                self.data.recover_hole(part.start)?;
+                self.sums.recover_hole(part.start)?;
+            }
+
             // Linux cannot write a part of an unreadable block. The repair brings all of it.
             self.change_part(part.start, rest, |is_readable| if is_readable { put(part) } else { Ok(()) })?;
         }

@@ -274,6 +274,21 @@ impl SparseFile {
         self.handle().change(|file| self.punch(file, range))
     }
 
+    /// Makes the block at `offset` readable again if it is a hole whose first write-back has failed. That may zero the byte at `offset`.
+    ///
+    /// Once its page is dropped, ext4 can fail all reads of such a block until a remount or a write. The write takes the rest of the block
+    /// from the hole. Over a bad sector it fails instead, and changes nothing.
+    pub(super) fn recover_hole(&self, offset: u64) -> io::Result<()> {
+        if self.is_read(offset, &mut [0], Source::Cache)? {
+            return Ok(());
+        }
+
+        self.handle().change(|file| match self.put(file, offset, &[0]) {
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSPC | Errno::DQUOT)) => Err(error),
+            _ => Ok(()),
+        })
+    }
+
     /// As [`Self::write`]. Linux cannot change a part of an unreadable block, so the rest of such a block becomes `filler`.
     pub(super) fn write_over_errors(&self, offset: u64, data: &[u8], filler: u8) -> io::Result<()> {
         self.change_over_errors(offset..offset + data.len() as u64, filler, |file| self.put(file, offset, data))

@@ -247,6 +247,11 @@ impl Sums {
         Ok(hashes.as_chunks().0.iter().enumerate().map(sum).collect())
     }
 
+    /// See [`SparseFile::recover_hole`]. The block at `offset` then needs a new hash, and stays void if it was.
+    pub(super) fn recover_hole(&self, offset: u64) -> io::Result<()> {
+        self.hashes.recover_hole(offset / BLOCK_BYTES * HASH_BYTES)
+    }
+
     fn write_entries(&self, offset: u64, entries: &[Entry]) -> io::Result<()> {
         self.hashes.write_over_errors(place(offset, HASH_BYTES), entries.as_flattened(), FILLER)?;
 

@@ -41,11 +41,19 @@ fn limit_requests(node: usize, limit: &str) -> String {
 }
 
 pub async fn fill(bed: &Bed, node: usize) {
+    trim(bed, node).await;
+    shrink(bed, node).await;
+}
+
+/// Gives the free blocks of a node's disk back to its pool.
+async fn trim(bed: &Bed, node: usize) {
+    let line = format!("PATH=$PATH:/usr/sbin; sync -f node{node}; fstrim node{node}");
+    eventually("the disk is trimmed", async || output(shell(&bed.root, &line)).await.0.then_some(())).await;
+}
+
+async fn shrink(bed: &Bed, node: usize) {
     bed.sh(&limit_requests(node, "4")).await;
-    let line = format!(
-        "PATH=$PATH:/usr/sbin; sync -f node{node}; fstrim node{node}
-         mount -o remount,size=$(df -k --output=used pool{node} | tail -1 | tr -d ' ')k pool{node}"
-    );
+    let line = format!("mount -o remount,size=$(df -k --output=used pool{node} | tail -1 | tr -d ' ')k pool{node}");
     // The pool cannot shrink if a write has just taken more of it.
     eventually("the pool is full", async || output(shell(&bed.root, &line)).await.0.then_some(())).await;
 }
@@ -95,6 +103,43 @@ pub async fn replicas_start_again_and_keep_answered_writes_after_all_pools_were_
     remount(&mut bed).await;
     bed.becomes_well().await;
     assert_eq!((read(&disk, 0).await.unwrap(), read(&disk, 20).await.unwrap()), (3, 2));
+}
+
+/// The logs have these writes, and no image gets them onto its disk. With `loses_hashes`, the same happens to their hashes.
+pub async fn parts_of_blocks_survive_the_failed_sync_of_all_images(loses_hashes: bool) {
+    let mut bed = Bed::new("tcp", "--election-timeout 500");
+    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+    bed = bed.with_volume("1M").await;
+    let disk = bed.open().await;
+    for node in bed.members {
+        trim(&bed, node).await;
+    }
+
+    let mut expected = vec![0; 4 * BLOCK as usize];
+    for (offset, len) in [(512, 512), (2048, 2 * BLOCK)] {
+        disk.write(offset, filled(offset, len)).await.unwrap();
+        expected[offset as usize..][..len as usize].copy_from_slice(&filled(offset, len));
+    }
+    bed.becomes_well().await;
+
+    bed.nodes.clear();
+    for node in bed.members {
+        shrink(&bed, node).await;
+        bed.sh(&format!("sync {} || :", bed.image(node).display())).await;
+        if loses_hashes {
+            bed.sh(&format!("sync {} || :", bed.sums(node).display())).await;
+        }
+        extend(&bed, node).await;
+    }
+    bed.start_all().await;
+    assert!(disk.read(0, expected.len() as u32).await.unwrap() == expected);
+
+    // After these checkpoints, no replay writes the blocks again.
+    for node in bed.members {
+        assert!(bed.nodes.remove(&node).unwrap().terminate().await);
+    }
+    remount(&mut bed).await;
+    assert!(disk.read(0, expected.len() as u32).await.unwrap() == expected);
 }
 
 /// Writes 4 MiB that a checkpoint covers.
