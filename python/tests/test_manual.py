@@ -18,7 +18,8 @@ def blocks(page: str, language: str) -> list[str]:
 
 @pytest.mark.parametrize("program", blocks("docs/python.md", "python"), ids=lambda program: str(len(program)))
 def test_the_programs_of_the_manual_run(program: str, tmp_path: Path) -> None:
-    (tmp_path / "store.proto").write_text(blocks("docs/rpc.md", "protobuf")[0])
-    run(sys.executable, "-m", "ucrpc.gen", "store.proto", cwd=tmp_path)
+    if "store_rpc" in program:
+        (tmp_path / "store.proto").write_text(blocks("docs/rpc.md", "protobuf")[0])
+        run(sys.executable, "-m", "ucrpc.gen", "store.proto", cwd=tmp_path)
     (tmp_path / "program.py").write_text(program)
     assert run(sys.executable, "-W", "error", "program.py", cwd=tmp_path).stderr == ""
