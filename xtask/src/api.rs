@@ -116,7 +116,8 @@ fn main_rustdoc() -> Result<Command, String> {
 }
 
 fn raft_rustdoc() -> Command {
-    let mut command = Command::new("sh");
+    // With the variables that `cargo run` has set, ring and all its users would be built again.
+    let mut command = crate::shell::command("sh");
     command.args(["xtask/scripts/raft.sh", "describe"]);
     command
 }
