@@ -107,7 +107,7 @@ fn describe(workspace: &Workspace) -> Result<std::path::PathBuf, String> {
 }
 
 fn main_rustdoc() -> Result<Command, String> {
-    let mut command = Command::new("cargo");
+    let mut command = crate::shell::command("cargo");
     // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
     command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", "hello"]);
     for (_, package, folder) in LIBRARIES {
@@ -125,7 +125,6 @@ fn main_rustdoc() -> Result<Command, String> {
 }
 
 fn raft_rustdoc() -> Command {
-    // With the variables that `cargo run` has set, ring and all its users would be built again.
     let mut command = crate::shell::command("sh");
     command.args(["xtask/scripts/raft.sh", "describe"]);
     command
