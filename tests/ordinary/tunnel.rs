@@ -247,11 +247,13 @@ async fn adopted_clients_keep_their_addresses_and_have_a_state_each(over: &'stat
     let mut channels = Vec::new();
     for _ in 0..3 {
         let channel = connect(over, Channel::builder(&address)).await;
-        let addresses = TcpAddresses { peer: peers.try_iter().last().unwrap(), local };
+        let mut addresses = None;
         for earlier in 0..3 {
             let (call, arrived) = scene.call(&channel).await;
             let peer = arrived.context.peer();
-            assert_eq!(tunnel::tcp_addresses(peer), Some(addresses));
+            // Over plain TCP, the client is connected before the thread has accepted it.
+            addresses.get_or_insert_with(|| TcpAddresses { peer: peers.try_iter().last().unwrap(), local });
+            assert_eq!(tunnel::tcp_addresses(peer), addresses);
             assert_eq!(peer.address().is_none(), over.name == SHM.name);
 
             let (calls, _) = tunnel::connection_state(peer, || (AtomicUsize::new(0), alive.clone())).unwrap();
