@@ -45,7 +45,7 @@ impl<K: Copy + Eq> Places<K> {
         Self { taken: Vec::new(), waiting: VecDeque::new() }
     }
 
-    /// Adds a client to the queue, unless it is there. Returns true if it may [take](Self::take) a place.
+    /// Queues a client that is not queued yet. Returns true if it is first in line and a place is [free](Self::take).
     pub(crate) fn ask(&mut self, client: K, now: Instant) -> bool {
         if !self.waiting.contains(&client) {
             self.waiting.push_back(client);

@@ -56,7 +56,7 @@ impl From<Access> for Route {
     }
 }
 
-/// Whether a transfer needs a copy.
+/// How a transfer reaches its memory: directly, or through a copy.
 pub(super) enum Plan {
     InPlace(Access),
     Copy(Fallback),
