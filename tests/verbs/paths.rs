@@ -3,9 +3,6 @@
 //! Each case runs its client in a further process, which has a planted host of its own. The seeded test in
 //! `transport/src/proto/rails/tests` has all kinds of hosts.
 
-#[path = "../card/hosts.rs"]
-mod hosts;
-
 use std::{
     collections::{BTreeSet, VecDeque},
     fs,
@@ -13,17 +10,19 @@ use std::{
         LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
+    thread,
     time::Duration,
 };
 
 use libtest_mimic::Trial;
 use testkit::{
     child::{self, Peer, parent_line},
+    hosts::{self, Kind, Link, Place, Port},
+    relay::{Pass, Relay, lose_packets},
     wait::{holds, until},
 };
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status};
 
-use self::hosts::{Kind, Link, Place, Port};
 use crate::store::{
     EchoRequest, EchoResponse, PATIENCE,
     echo_client::EchoClient,
@@ -32,7 +31,7 @@ use crate::store::{
 };
 
 /// The name of each case, and its client's host.
-const CASES: [(&str, Kind); 9] = [
+const CASES: [(&str, Kind); 10] = [
     ("a_gpu_host_takes_the_fabric_of_each_server", hosts::dgx_slower_storage),
     ("a_pause_of_the_server_is_no_fault_of_the_path", classic),
     ("a_pause_of_the_server_does_not_fail_ucx", classic),
@@ -40,6 +39,7 @@ const CASES: [(&str, Kind); 9] = [
     ("restarts_are_no_fault_of_the_path", classic),
     ("a_crowd_reaches_the_fast_port", classic),
     ("a_crowd_waits_on_ucx", classic),
+    ("a_late_handshake_tells_a_packet_in_flight_from_a_lost_host", classic),
     ("a_busy_channel_moves_in_order", classic),
     ("without_queue_pairs_channels_use_tcp", hosts::storage),
 ];
@@ -208,9 +208,9 @@ async fn restarts_are_no_fault_of_the_path() {
     assert_no_blame();
 }
 
-/// The endpoints of all channels together take the server longer than `prove_timeout`.
-async fn crowd(scheme: &str, channels: usize) {
-    let cost = (3000 / channels).to_string();
+/// The endpoints of all channels together take the server `total_ms`, which is longer than `prove_timeout`.
+async fn crowd(scheme: &str, channels: usize, total_ms: usize) {
+    let cost = (total_ms / channels).to_string();
     let (_server, address) = start(&plant(2, classic), &[("CARD_CREATE_MS", &cost)]);
     let clients: Vec<_> = (0..channels).map(|_| open(&address.replace("auto", scheme))).collect();
     let spawn = |client: EchoClient| tokio::spawn(async move { first_path(&client).await });
@@ -221,6 +221,40 @@ async fn crowd(scheme: &str, channels: usize) {
     }
     assert!(paths.iter().all(|path| path.starts_with("ucx (mlx5_0:1")), "{paths:?}");
     assert_no_blame();
+}
+
+/// Holds the server's first message back until shortly before `connect_timeout`, and then loses the client's packets for `outage`.
+fn late_relay(server: &str, outage: Duration) -> Relay {
+    Relay::start(server, move |link| {
+        let mut client = link.client.try_clone().ok();
+        let hold_the_first = |_: &[u8]| {
+            if let Some(client) = client.take() {
+                thread::sleep(Duration::from_millis(4500));
+                lose_packets(&client);
+                thread::spawn(move || {
+                    thread::sleep(outage);
+                    client.detach_filter()
+                });
+            }
+            Pass::All
+        };
+        link.forward_through(|_| Pass::All, hold_the_first);
+    })
+}
+
+async fn late_handshakes() {
+    let (_server, address) = start(&plant(2, classic), &[]);
+    let address = address.replace("auto", "ucx");
+    // UCX has started after this, so the later clients answer at once.
+    let first = open(&address);
+    first_path(&first).await;
+
+    let relays = [Duration::from_millis(800), 3 * PATIENCE].map(|outage| late_relay(&address, outage));
+    let [late, lost] = relays.each_ref().map(|relay| open(relay.address()));
+    let (late, lost) = tokio::join!(late.caller().connected(), lost.caller().connected());
+
+    late.expect("a connection");
+    assert!(lost.as_ref().is_err_and(|status| status.to_string().contains("`connect_timeout`")), "{lost:?}");
 }
 
 /// The server has three fast ports, of which the two with the client's first choices are cut off. So the channel goes from TCP to the port
@@ -304,8 +338,10 @@ pub async fn run_client(case: &str) {
         "a_pause_of_the_server_does_not_fail_ucx" => pause("ucx").await,
         "a_long_pause_costs_a_moment_on_tcp" => a_long_pause_costs_a_moment_on_tcp().await,
         "restarts_are_no_fault_of_the_path" => restarts_are_no_fault_of_the_path().await,
-        "a_crowd_reaches_the_fast_port" => crowd("auto", 300).await,
-        "a_crowd_waits_on_ucx" => crowd("ucx", 30).await,
+        "a_crowd_reaches_the_fast_port" => crowd("auto", 300, 3000).await,
+        // The last handshakes outlast `connect_timeout`.
+        "a_crowd_waits_on_ucx" => crowd("ucx", 30, 6000).await,
+        "a_late_handshake_tells_a_packet_in_flight_from_a_lost_host" => late_handshakes().await,
         "a_busy_channel_moves_in_order" => a_busy_channel_moves_in_order().await,
         "without_queue_pairs_channels_use_tcp" => without_queue_pairs_channels_use_tcp().await,
         _ => panic!("there is no case {case}"),

@@ -1,6 +1,7 @@
 //! Makes the rails that are tested from the guessed ones and the [`Wiring`] that was found. It does no I/O.
 //!
-//! A port leaves its guessed rail only if it has reached another. Otherwise the trials of that rail judge it.
+//! A port leaves its guessed rail only if it has reached another, or follows its namesakes with the same subnet manager. The trials of
+//! its rail then judge it.
 
 use std::{
     cmp::Reverse,
@@ -50,7 +51,12 @@ pub(super) fn arrange(hosts: &Hosts, guessed: &[Rail], wiring: &Wiring) -> (Vec<
             rails.push(Ports::new());
             rails.len() - 1
         });
-        rails[home].entry(host).or_insert_with(|| port.clone());
+
+        // Hosts of different kinds may have ports of one name in different fabrics.
+        let is_alike = |other: &Port| port.sm_lid.is_some() && other.sm_lid == port.sm_lid && other.name == port.name;
+        let fits = |rail: &usize| !rails[*rail].contains_key(&host) && rails[*rail].values().any(is_alike);
+        let rail = [home].into_iter().chain(0..rails.len()).find(fits).unwrap_or(home);
+        rails[rail].entry(host).or_insert_with(|| port.clone());
     }
 
     let mut rails: Vec<_> = rails.into_iter().map(Rail::new).filter(|rail| rail.usable().len() >= 2).collect();

@@ -158,7 +158,7 @@ impl Client {
         let deadline = Instant::now() + self.settings.task_limit() / 2;
         loop {
             let channel = self.connect_once(thread, address, token).await?;
-            if !channel.connection_infos().iter().any(was_too_busy) {
+            if !channel.connection_infos().iter().any(|info| was_too_busy(info) || self.is_undecided(info)) {
                 return Ok(channel);
             }
             if Instant::now() >= deadline {
@@ -167,6 +167,11 @@ impl Client {
             }
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
+    }
+
+    /// Returns true for a first connection over TCP whose successor is still in its handshake.
+    fn is_undecided(&self, info: &ConnectionInfo) -> bool {
+        self.uses_rdma && info.transport == Transport::Tcp && info.fallback_reason.is_none()
     }
 
     async fn connect_once(&self, thread: &Dispatcher, address: &Address, token: u64) -> Result<Channel, Fault> {

@@ -1,14 +1,11 @@
 //! Agents on planted hosts, with UCX on the simulated card. The seeded tests in `src/fabric/simulation` have all kinds of hosts.
 
-#[path = "../../../tests/card/hosts.rs"]
-mod hosts;
-
 use std::process::Output;
 
 use serde_json::Value;
 use tempfile::TempDir;
+use testkit::hosts::{self, Kind, Place, Port, State};
 
-use self::hosts::{Kind, Place, Port, State};
 use crate::{Key, PATIENT, expect, list, start, util};
 
 struct Cluster {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use rustix::net::{RecvFlags, recv};
-use socket2::{SockAddr, Socket, Type};
+use socket2::{SockAddr, SockFilter, Socket, Type};
 
 const BACKLOG: i32 = 1024;
 
@@ -103,6 +103,12 @@ impl Drop for Relay {
             let _ = std::fs::remove_file(path);
         }
     }
+}
+
+/// Makes the kernel drop every packet for a socket, without acknowledging it, until [`Socket::detach_filter`] is called.
+pub fn lose_packets(socket: &Socket) {
+    const BPF_RET: u16 = 6;
+    socket.attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
 }
 
 /// What happens to the bytes of one read.

@@ -84,6 +84,12 @@ pub(crate) fn unanswered(socket: &impl AsRawFd) -> Option<Duration> {
     (probes > 0 || unacked > 0 && heard > said).then(|| Duration::from_millis(heard.into()))
 }
 
+/// How many retransmission timeouts in a row a TCP socket has had.
+pub(crate) fn retransmissions(socket: &impl AsRawFd) -> u8 {
+    // `tcpi_retransmits`.
+    tcp_info(socket).map_or(0, |info| info[0].to_ne_bytes()[2])
+}
+
 /// `struct tcp_info`, at least up to `tcpi_bytes_acked`. Later fields that the kernel lacks are 0.
 fn tcp_info(socket: &impl AsRawFd) -> Option<[u64; 27]> {
     let mut info = [0_u64; 27];

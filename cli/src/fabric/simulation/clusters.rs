@@ -1,8 +1,5 @@
 //! Tests whole runs against clusters that are drawn from the kinds of real hosts, with simulated agents.
 
-#[path = "../../../../tests/card/hosts.rs"]
-mod hosts;
-
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeMap,
@@ -10,8 +7,8 @@ use std::{
 
 use fastrand::Rng;
 use futures_util::FutureExt;
+use testkit::hosts::{self, KINDS, Kind, Link, Place, Role};
 
-use self::hosts::{KINDS, Kind, Link, Place, Role};
 use super::SLOW_FACTOR;
 use crate::{
     doctor::machine::Machine,
@@ -388,6 +385,18 @@ fn a_cable_in_the_wrong_switch_and_a_lost_card_are_named() {
         found.sort();
         let at = |cause, host: &str, port: &str| (cause, Some(host.to_owned()), Some(port.to_owned()));
         assert_eq!(found, [at(Cause::NoPort, "3", "mlx5_9:1"), at(Cause::Dead, "1", "mlx5_4:1")], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_dead_storage_port_is_tested_against_the_storage_fabric() {
+    for seed in super::seeds(10) {
+        let mut cluster = Cluster::of(&[(hosts::dgx_h100, 4), (hosts::storage, 3)]);
+        cluster.defects = [((4, 0), Defect::Dead)].into();
+
+        let (_, results) = cluster.run(seed);
+        let rail_of = |host| results.rails.iter().position(|rail| rail.ports.iter().any(|port| port.host == host));
+        assert!(rail_of(4).is_some() && rail_of(4) == rail_of(5), "seed {seed}");
     }
 }
 

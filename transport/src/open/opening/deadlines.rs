@@ -13,6 +13,12 @@ use crate::{
     },
 };
 
+/// A host counts as lost after so many retransmissions in a row, which take Linux at least 3 s.
+const RETRANSMISSIONS: u8 = 4;
+
+/// When to look again at a host that has yet to acknowledge a message.
+const RECHECK: Duration = Duration::from_secs(1);
+
 impl Opening {
     /// When the opening next needs attention.
     pub(crate) fn next_deadline(&self) -> Instant {
@@ -45,7 +51,7 @@ impl Opening {
         self.negotiate(core, io, Negotiation::on_timeout)
     }
 
-    /// Postpones the deadline if the peer's host has taken all that was sent, and its process has yet to answer.
+    /// Postpones the deadline if the peer's host takes what is sent, and its process has yet to answer.
     fn waits_for_paused_peer(&mut self, core: &ConnCore, io: &Io) -> bool {
         let Some(timeout) = core.config.paused_connect_timeout else { return false };
         let left = timeout.saturating_sub(io.now.saturating_duration_since(core.last_frame));
@@ -54,13 +60,15 @@ impl Opening {
             (_, Some(Stage::Invited(_))) => false,
             (state, _) => matches!(state, State::Negotiating(_) | State::Sharing(_)),
         };
-        let is_lost = self.stream().is_some_and(|stream| crate::ucx::unanswered(stream).is_some());
+        let is_lost = self.stream().is_some_and(|stream| crate::ucx::retransmissions(stream) >= RETRANSMISSIONS);
         if !has_begun || is_lost || left.is_zero() {
             return false;
         }
-        // The kernel ends the connection if the host is lost from now on.
+
+        // The kernel's keepalive ends the connection if the host is lost from now on, but only while nothing is in flight.
         self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
-        self.setup.deadline = io.after(left);
+        let is_in_flight = self.stream().is_some_and(|stream| crate::ucx::unanswered(stream).is_some());
+        self.setup.deadline = io.after(if is_in_flight { left.min(RECHECK) } else { left });
         true
     }
 

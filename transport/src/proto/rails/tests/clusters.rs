@@ -1,7 +1,8 @@
 //! The channels of one process in clusters of real kinds of hosts, with a simulated clock. The search, the judgement of silence and the
 //! policy for retries are the real ones. `UCRPC_LONG=1` runs 1,000 seeds.
 
-#[path = "../../../../../tests/card/hosts.rs"]
+#[allow(dead_code, unreachable_pub, reason = "it belongs to testkit, which depends on this crate")]
+#[path = "../../../../../tests/kit/src/hosts.rs"]
 mod hosts;
 
 use core::net::Ipv6Addr;

@@ -3,8 +3,6 @@
 //! They follow public descriptions. The addresses are invented, and some rates and the wiring are assumed. A test can read a kind's
 //! ports directly, or [`plant`] them for the simulated card.
 
-#![allow(dead_code, reason = "each test uses a part of it")]
-
 use std::{
     fs,
     net::{Ipv4Addr, Ipv6Addr},
@@ -13,20 +11,20 @@ use std::{
 };
 
 #[derive(Debug, Clone)]
-pub(crate) struct Port {
+pub struct Port {
     /// Such as `mlx5_0:1`.
-    pub(crate) name: String,
-    pub(crate) gbit_s: u16,
+    pub name: String,
+    pub gbit_s: u16,
     /// Ports reach each other if this is equal.
-    pub(crate) wire: String,
-    pub(crate) link: Link,
-    pub(crate) role: Role,
-    pub(crate) state: State,
-    pub(crate) numa_node: u8,
+    pub wire: String,
+    pub link: Link,
+    pub role: Role,
+    pub state: State,
+    pub numa_node: u8,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Link {
+pub enum Link {
     InfiniBand,
     /// The address has the length of its prefix. The port's entries in the table of GIDs begin at `first_gid`.
     Roce {
@@ -38,7 +36,7 @@ pub(crate) enum Link {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub enum Role {
     Network,
     /// It manages the host's NVSwitches.
     Nvswitch,
@@ -49,7 +47,7 @@ pub(crate) enum Role {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub enum State {
     Active,
     NoLink,
     NoSubnetManager,
@@ -57,16 +55,16 @@ pub(crate) enum State {
 
 /// The position of a host in its cluster.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
+pub struct Place {
     /// From 1 to `of`.
-    pub(crate) number: u8,
-    pub(crate) of: u8,
+    pub number: u8,
+    pub of: u8,
 }
 
-pub(crate) type Kind = fn(Place) -> Vec<Port>;
+pub type Kind = fn(Place) -> Vec<Port>;
 
 /// In a cluster of one of these kinds, each active port for the network reaches another host, except for the front end of [`oci`].
-pub(crate) const KINDS: &[(&str, Kind)] = &[
+pub const KINDS: &[(&str, Kind)] = &[
     ("plain", plain),
     ("classic", classic),
     ("uncabled", uncabled),
@@ -105,37 +103,37 @@ impl Port {
     }
 
     /// The address and the length of the prefix of its network.
-    pub(crate) fn subnet(&self) -> Option<(Ipv4Addr, u8)> {
+    pub fn subnet(&self) -> Option<(Ipv4Addr, u8)> {
         let Link::Roce { address: Some((address, prefix)), .. } = self.link else { return None };
         Some((Ipv4Addr::from_bits(address.to_bits() >> (32 - prefix) << (32 - prefix)), prefix))
     }
 
     /// Separate fabrics may have the same, and here some do.
-    pub(crate) fn sm_lid(&self) -> u32 {
+    pub fn sm_lid(&self) -> u32 {
         1 + self.wire.bytes().map(u32::from).sum::<u32>() % 3
     }
 }
 
-pub(crate) fn plain(_: Place) -> Vec<Port> {
+pub fn plain(_: Place) -> Vec<Port> {
     vec![mlx5(0, 400, "compute", 0), mlx5(1, 400, "compute", 0)]
 }
 
 /// One InfiniBand card, and an Ethernet port for management that can do RoCE.
-pub(crate) fn classic(place: Place) -> Vec<Port> {
+pub fn classic(place: Place) -> Vec<Port> {
     vec![mlx5(0, 200, "compute", 0), mlx5(1, 25, "front", 0).at([10, 1, 0, place.number], 24)]
 }
 
 /// A card with two ports, of which one has a cable.
-pub(crate) fn uncabled(_: Place) -> Vec<Port> {
+pub fn uncabled(_: Place) -> Vec<Port> {
     vec![mlx5(0, 200, "compute", 0), Port { state: State::NoLink, ..mlx5(1, 10, "nothing", 0) }]
 }
 
-pub(crate) fn omnipath(_: Place) -> Vec<Port> {
+pub fn omnipath(_: Place) -> Vec<Port> {
     vec![infiniband("hfi1_0", 100, "compute", 0)]
 }
 
 /// Eight cards for compute, and two with a storage port and an Ethernet port. Both fabrics have the default prefix.
-pub(crate) fn dgx_h100(place: Place) -> Vec<Port> {
+pub fn dgx_h100(place: Place) -> Vec<Port> {
     let port = |card| match card {
         1 | 7 => mlx5(card, 400, "storage", card / 6),
         2 | 8 => mlx5(card, 100, "front", card / 6).at([10, 1, card, place.number], 16),
@@ -144,7 +142,7 @@ pub(crate) fn dgx_h100(place: Place) -> Vec<Port> {
     (0..12).map(port).collect()
 }
 
-pub(crate) fn dgx_slower_storage(place: Place) -> Vec<Port> {
+pub fn dgx_slower_storage(place: Place) -> Vec<Port> {
     dgx_h100(place)
         .into_iter()
         .map(|port| if port.wire == "storage" { Port { gbit_s: 200, ..port } } else { port })
@@ -152,27 +150,27 @@ pub(crate) fn dgx_slower_storage(place: Place) -> Vec<Port> {
 }
 
 /// The same host in other InfiniBand fabrics. Only the Ethernet is common.
-pub(crate) fn other_pod(place: Place) -> Vec<Port> {
+pub fn other_pod(place: Place) -> Vec<Port> {
     let other = |port: Port| Port { wire: format!("other {}", port.wire), ..port };
     dgx_h100(place).into_iter().map(|port| if port.link == Link::InfiniBand { other(port) } else { port }).collect()
 }
 
-pub(crate) fn storage(_: Place) -> Vec<Port> {
+pub fn storage(_: Place) -> Vec<Port> {
     vec![mlx5(0, 400, "storage", 0)]
 }
 
-pub(crate) fn two_storage_cards(_: Place) -> Vec<Port> {
+pub fn two_storage_cards(_: Place) -> Vec<Port> {
     vec![mlx5(0, 400, "storage", 0), mlx5(1, 400, "storage", 0)]
 }
 
 /// Four functions manage the host's own NVSwitches. They are active InfiniBand ports that reach no other host.
-pub(crate) fn hgx_b200(place: Place) -> Vec<Port> {
+pub fn hgx_b200(place: Place) -> Vec<Port> {
     let manager = |card| Port { role: Role::Nvswitch, ..mlx5(card, 100, &format!("nvlink {}", place.number), 0) };
     (0..4).map(manager).chain((4..12).map(|card| mlx5(card, 400, "compute", card / 8))).collect()
 }
 
 /// Each card has a management device with a port for each plane.
-pub(crate) fn connectx8(_: Place) -> Vec<Port> {
+pub fn connectx8(_: Place) -> Vec<Port> {
     let plane = |index| Port {
         role: Role::Management,
         ..infiniband(&format!("smi{}:{}", index / 4, index % 4 + 1), 200, "nothing", 0)
@@ -181,7 +179,7 @@ pub(crate) fn connectx8(_: Place) -> Vec<Port> {
 }
 
 /// The Ethernet function of accelerated networking is active, and has no GID.
-pub(crate) fn azure(_: Place) -> Vec<Port> {
+pub fn azure(_: Place) -> Vec<Port> {
     let ethernet = Port { link: Link::Plain, ..infiniband("mlx5_an0", 40, "nothing", 0) };
     [ethernet]
         .into_iter()
@@ -190,10 +188,10 @@ pub(crate) fn azure(_: Place) -> Vec<Port> {
 }
 
 /// What `ucrpc fabric` must be told about [`oci`].
-pub(crate) const OCI_PORTS: &str = "^mlx5_2,mlx5_11";
+pub const OCI_PORTS: &str = "^mlx5_2,mlx5_11";
 
 /// Sixteen RoCE ports in one /12, and two of the front end, which is assumed to carry no RoCE.
-pub(crate) fn oci(place: Place) -> Vec<Port> {
+pub fn oci(place: Place) -> Vec<Port> {
     let front = |card| mlx5(card, 100, &format!("front {}", place.number), card / 9);
     let port = |card| match card {
         2 => front(card).at([172, 16, 0, place.number], 20),
@@ -204,20 +202,20 @@ pub(crate) fn oci(place: Place) -> Vec<Port> {
 }
 
 /// Eight functions with /32 addresses. The harder case is assumed, in which only equal rails meet.
-pub(crate) fn gcp(place: Place) -> Vec<Port> {
+pub fn gcp(place: Place) -> Vec<Port> {
     (0..8)
         .map(|card| mlx5(card, 400, &format!("rail {card}"), card / 4).at([192, 168, 16 * card, place.number], 32))
         .collect()
 }
 
 /// Eight routed /31 rails, and an equally fast port of the front end in one flat subnet.
-pub(crate) fn routed(place: Place) -> Vec<Port> {
+pub fn routed(place: Place) -> Vec<Port> {
     let rail = |card| mlx5(card, 400, "compute", card / 4).at([172, 16 + card, 0, 2 * place.number], 31);
     (0..8).map(rail).chain([mlx5(8, 400, "front", 0).at([10, 1, 0, place.number], 24)]).collect()
 }
 
 /// RoCE over bonds, with a /30 for each. The first is the front end.
-pub(crate) fn bonds(place: Place) -> Vec<Port> {
+pub fn bonds(place: Place) -> Vec<Port> {
     let bond = |index: u8| {
         let (gbit_s, wire) = if index == 0 { (100, "front") } else { (200, "compute") };
         infiniband(&format!("mlx5_bond_{index}"), gbit_s, wire, index / 5)
@@ -227,7 +225,7 @@ pub(crate) fn bonds(place: Place) -> Vec<Port> {
 }
 
 /// A pod sees only its own entries of the GID tables, at an index that differs between pods.
-pub(crate) fn macvlan(place: Place) -> Vec<Port> {
+pub fn macvlan(place: Place) -> Vec<Port> {
     let port = |card| {
         let address = Some((Ipv4Addr::new(10, 152, 4 * card, place.number), 22));
         Port {
@@ -239,13 +237,13 @@ pub(crate) fn macvlan(place: Place) -> Vec<Port> {
 }
 
 /// A pod sees all functions of an InfiniBand card, and may open the one that it was given.
-pub(crate) fn sriov(place: Place) -> Vec<Port> {
+pub fn sriov(place: Place) -> Vec<Port> {
     let role = |function| if function == place.number % 6 { Role::Network } else { Role::Withheld };
     (0..6).map(|function| Port { role: role(function), ..mlx5(function, 200, "compute", 0) }).collect()
 }
 
 /// Four routed rails that do not meet. Every fourth host numbers its cards differently.
-pub(crate) fn renamed(place: Place) -> Vec<Port> {
+pub fn renamed(place: Place) -> Vec<Port> {
     let cards = if place.number % 4 == 1 { [0, 3, 5, 8] } else { [0, 1, 4, 5] };
     let port = |(rail, card): (u8, u8)| {
         mlx5(card, 400, &format!("rail {rail}"), rail / 2).at([172, 16 + rail, 0, 2 * place.number], 31)
@@ -259,7 +257,7 @@ fn cables(place: Place) -> [(u8, u8); 2] {
 }
 
 /// Small hosts without a switch. Each cable has two functions and two subnets.
-pub(crate) fn ring(place: Place) -> Vec<Port> {
+pub fn ring(place: Place) -> Vec<Port> {
     let port = |twin: u8, card: &str, (function, cable)| {
         infiniband(&format!("{card}s0f{function}"), 200, &format!("cable {cable}"), 0)
             .at([192, 168, 10 * cable + twin, place.number], 24)
@@ -271,13 +269,13 @@ pub(crate) fn ring(place: Place) -> Vec<Port> {
 }
 
 /// The same without addresses that tell which ports share a cable.
-pub(crate) fn infiniband_ring(place: Place) -> Vec<Port> {
+pub fn infiniband_ring(place: Place) -> Vec<Port> {
     cables(place).map(|(card, cable)| mlx5(card, 100, &format!("cable {cable}"), 0)).into()
 }
 
 /// Writes the sysfs, the device files and the routes of a host below `root`. On the card, a process with `CARD_HOST` set to that folder
 /// can use the InfiniBand ports.
-pub(crate) fn plant(root: &Path, host: u8, ports: &[Port]) {
+pub fn plant(root: &Path, host: u8, ports: &[Port]) {
     let write = |path: &str, line: &str| {
         let path = root.join(path);
         fs::create_dir_all(path.parent().expect("below the root")).expect("a folder");
