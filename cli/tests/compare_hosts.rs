@@ -6,11 +6,10 @@ use std::{
     fs,
     process::Output,
     sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
 };
 
 use serde_json::Value;
-use testkit::ports;
+use testkit::{ports, wait::eventually};
 use util::{Server, json, lines, number, run, run_with, stderr};
 
 const UCX: &[(&str, &str)] = &[("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "lo")];
@@ -160,10 +159,6 @@ fn one_ucx_perftest_runs_for_clients_over_ucx_with_limited_memory_and_ends_with_
     let limits = read("limits").split_whitespace().collect::<Vec<_>>().join(" ");
     assert_has(&limits, &["Max address space 4294967296 4294967296"]);
     drop(server);
-    let begun = Instant::now();
     // A process that has ended has no command line, even if nobody has waited for it.
-    while !read("cmdline").is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "it outlives the server");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("it ends with the server", || read("cmdline").is_empty());
 }

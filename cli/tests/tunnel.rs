@@ -234,10 +234,8 @@ impl Postgres {
         let server = Process::spawn(command("postgres").args(options));
         wait_for(port);
         let this = Self { server, port: port.to_string(), _files: files };
-        // It may still be starting.
-        while !psql(&this.port).arg("SELECT 1").output().unwrap().status.success() {
-            thread::sleep(Duration::from_millis(50));
-        }
+        let wait = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(50));
+        wait.blocking("PostgreSQL starts", || psql(&this.port).arg("SELECT 1").output().unwrap().status.success());
         this
     }
 }

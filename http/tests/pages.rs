@@ -12,7 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use testkit::{ports, process::Process};
+use testkit::{
+    ports,
+    process::Process,
+    wait::{Wait, holds},
+};
 use ucrpc_http::Http;
 use ucrpc_rpc::{Channel, Server, call::MethodName, client::RawCaller, wire::Limits};
 use ucrpc_transport::{Dispatcher, DispatcherConfig};
@@ -330,24 +334,21 @@ fn prometheus_scrapes_the_server() {
             Command::new("curl").args(["-sS", "--max-time", "5", "-G", &url, "--data-urlencode"]).arg(what).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let expect = |what: &str, text: &str| {
+        let wait = Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(200));
+        wait.blocking(what, || holds(query(what).contains(text), || query(what)));
+    };
     for (what, value) in [
         ("query=sum(up)", "2"),
         ("query=ucrpc_server_call_duration_seconds_count", "2"),
         ("query=histogram_quantile(0.5, ucrpc_server_call_duration_seconds_bucket) < bool 1", "1"),
     ] {
-        while !query(what).contains(&format!(",\"{value}\"]}}]}}}}")) {
-            assert!(Instant::now() < deadline, "{what}: {}", query(what));
-            std::thread::sleep(Duration::from_millis(200));
-        }
+        expect(what, &format!(",\"{value}\"]}}]}}}}"));
     }
     let panels = operator::dashboard_queries();
     assert!(panels.len() > 10);
-    for what in panels.iter().map(|panel| format!("query={panel}")) {
-        while !query(&what).contains("\"value\"") {
-            assert!(Instant::now() < deadline, "a panel stays empty: {what}: {}", query(&what));
-            std::thread::sleep(Duration::from_millis(200));
-        }
+    for panel in panels {
+        expect(&format!("query={panel}"), "\"value\"");
     }
 }
 

@@ -83,9 +83,7 @@ fn serve(over: &Over, service: impl Echo, on: &Dispatcher) -> Server {
 /// Waits until the channel uses the transport under test.
 async fn connect(over: &Over, address: impl ToString, on: &Dispatcher) -> EchoClient {
     let channel = Channel::builder(address.to_string()).on(on).timeout(TIMEOUT).connect().await.unwrap();
-    while channel.transports() != [over.transport] {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    testkit::wait::until("the channel has its transport", || channel.transports() == [over.transport]).await;
     EchoClient::new(channel)
 }
 

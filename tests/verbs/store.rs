@@ -65,12 +65,7 @@ pub async fn start(environment: &[(&str, &str)], prove_timeout: Duration) -> (Pe
 /// Makes a region, and waits until the card may use it. The process must have a connection over the card.
 pub async fn registered_region(len: usize) -> MemoryRegion {
     let region = MemoryRegion::new(len).expect("memory");
-    let registration = async {
-        while !region.is_registered() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, registration).await.expect("the region is registered");
+    testkit::wait::until("the region is registered", || region.is_registered()).await;
     region
 }
 

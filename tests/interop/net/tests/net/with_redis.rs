@@ -1,6 +1,6 @@
 //! A Redis client over `ucrpc-net`, and a real `redis-server` behind it.
 
-use std::{process::Stdio, time::Duration};
+use std::process::Stdio;
 
 use redis::{AsyncTypedCommands, RedisConnectionInfo, aio::MultiplexedConnection};
 use tokio::{io::copy_bidirectional, process::Command};
@@ -23,9 +23,7 @@ async fn a_redis_client_stores_and_finds_values() {
     let mut server = Command::new("redis-server");
     server.args(["--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
     let _server = server.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("redis-server is installed");
-    while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    testkit::wait::until("Redis listens", || std::net::TcpStream::connect(("127.0.0.1", port))).await;
     // The connection's task borrows it for as long as it runs.
     let info: &RedisConnectionInfo = Box::leak(Box::default());
     for scheme in ["auto://", "ucx://"] {
