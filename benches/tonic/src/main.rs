@@ -2,6 +2,8 @@
 //!
 //! `cargo run --release -p tonic-swap` measures all [`ROWS`]. Arguments select the rows whose names contain them, and `ROUNDS` sets
 //! the number of rounds. A speed is relative to the better of tonic's two settings in the same round.
+//!
+//! Under `cargo xtask card`, the sides that would use shared memory use verbs.
 
 mod client;
 mod server;
