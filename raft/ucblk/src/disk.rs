@@ -1,4 +1,9 @@
-//! A volume's one owner. It numbers its writes, so that it may repeat them until a leader answers.
+//! A volume's one owner.
+//!
+//! The export numbers its writes and repeats them at a new leader, and replicas skip the numbers that they have seen. When an NBD
+//! connection closes, the export holds the requests of the others back until that connection's changes have ended. For a read, the
+//! leader confirms with a second node that it still leads. An export that cannot reach the leader for a few seconds asks a follower to
+//! take over.
 
 mod outage;
 

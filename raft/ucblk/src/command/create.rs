@@ -1,4 +1,6 @@
 //! `create`: makes a volume that is empty, or has the content of a file or of another volume.
+//!
+//! `create` deletes a volume that it cannot fill. Snapshots, clones and exports refuse an unfinished one, even with `--take-over`.
 
 mod container;
 

@@ -1,4 +1,9 @@
 //! One replica: a member of a volume's raft group, and what it does as the leader.
+//!
+//! Each node asks the others about themselves once a second. A disk has stalled after 20 election timeouts, but within 3 to 20 s. Its
+//! leaders then hand over if both other nodes work, and its replicas do not stand for election. After about 4 s of failed elections, a
+//! replica restarts with twice the timeout, which it keeps until its node restarts. About 10 s after a node's return, the others give
+//! leaderships back to it if they lead more volumes.
 
 mod balance;
 mod elections;

@@ -2,6 +2,14 @@
 //!
 //! A follower that gets the image needs all entries from the checkpoint at which the transfer began. openraft would purge them
 //! meanwhile, so the follower of a large and busy volume would never catch up.
+//!
+//! After 10 s without a write, or on a disk that is nearly full, a replica with at least 1 MiB of log makes a checkpoint and frees the
+//! log. It keeps the entries that another member lacks, also one that is down.
+//!
+//! During a transfer, the leader keeps the log that the receiver will need afterwards. When that has the size of 32 checkpoints, writes slow
+//! down to a sixteenth of the transfer rate, but not below 4 MiB/s. At 64 checkpoints, small writes slow down further, because each is
+//! charged as if it had 32 KiB. The log is purged, and the transfer repeated, only if the receiver has not advanced for a minute, or if
+//! the log is larger than the room that is left on the disk.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! What a replica does when its disk stalls or fails a read. raft does not notice either, because heartbeats need no disk.
+//!
+//! A leader whose image is shortened or cannot be repaired stops, and the next leader answers the read. While another node is down, the
+//! read waits. If another replica has failed, it gets `EIO`.
 
 use std::io;
 use std::time::{Duration, Instant};

@@ -2,6 +2,10 @@
 //!
 //! The leader reports that the volume is idle, then the followers rest, and then the leader. Each wakes when its reason has gone. None of
 //! this concerns safety, for which raft needs no timers: a mistake costs an election, or delays one.
+//!
+//! Each volume that is written to sends heartbeats of its own. After 10 s without a write, one whose members are all in step stops
+//! them. Reads leave it so, and a write wakes it. Its followers then learn of a dead leader from the calls between nodes, which takes a
+//! few seconds, or as soon as a client turns to them.
 
 use std::time::{Duration, Instant};
 

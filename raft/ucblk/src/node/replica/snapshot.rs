@@ -1,4 +1,8 @@
 //! How a replica sends a client the volume as it was at one moment.
+//!
+//! A follower sends its image at `--transfer-rate`, and sets the old content of each block aside that changes before it is sent. The
+//! snapshot fails if the disk gets nearly full. The leader is asked last, because its writers would wait for those copies. A node sends
+//! four snapshots at a time, and further commands wait. The next command replaces a `FILE.unfinished` that a killed one has left.
 
 use std::io;
 use std::sync::Arc;
