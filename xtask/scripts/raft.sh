@@ -23,7 +23,7 @@ describe)
     ;;
 test)
     exec cargo test ${UCRPC_LONG:+--config profile.dev.package.validit.debug-assertions=true} --no-fail-fast -- \
-        --include-ignored --test-threads=3 "$@"
+        --include-ignored --test-threads=4 "$@"
     ;;
 *)
     echo "use build, describe or test" >&2

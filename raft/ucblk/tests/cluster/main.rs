@@ -54,7 +54,6 @@ fn main() -> ExitCode {
     let mut trials = cases![
         history::is_linearizable_under_faults("tcp"),
         history::is_linearizable_under_faults("auto"),
-        history::is_linearizable_under_faults("ucx"),
         history::the_check_notices_a_stale_read,
         rules::a_deposed_leader_answers_no_read,
         rules::a_repeated_write_takes_effect_once,
@@ -130,9 +129,7 @@ fn main() -> ExitCode {
         syncs::slow_disks_elect_a_leader,
         syncs::a_slow_disk_causes_no_election,
         tools::fio_and_qemu_verify_while_leaders_die,
-        tools::qemu_and_libnbd_skip_the_holes,
         snapshots::only_a_raw_image_is_a_source,
-        snapshots::ext4_under_fio_is_clean_after_its_journal,
         commands::metrics_show_a_lost_replica_and_a_lost_quorum,
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
@@ -141,7 +138,6 @@ fn main() -> ExitCode {
         released::its_export_and_commands_use_todays_nodes("89063b0"),
         released::todays_export_and_commands_use_its_nodes("89063b0"),
         released::todays_export_and_commands_use_its_nodes("ca6cbf57"),
-        released::a_rolling_upgrade_keeps_the_data("89063b0", "auto"),
         released::a_rolling_upgrade_keeps_the_data("ca6cbf57", "auto"),
     ];
     if std::env::var_os("UCRPC_LONG").is_some() {
@@ -150,6 +146,10 @@ fn main() -> ExitCode {
             snapshots::scattered_blocks_cost_few_reads(2048),
             idle::two_hundred_volumes_cost_little,
             tools::ext4_stays_clean_while_leaders_die,
+            history::is_linearizable_under_faults("ucx"),
+            tools::qemu_and_libnbd_skip_the_holes,
+            snapshots::ext4_under_fio_is_clean_after_its_journal,
+            released::a_rolling_upgrade_keeps_the_data("89063b0", "auto"),
             released::its_export_and_commands_use_todays_nodes("ca6cbf57"),
             commands::many_volumes_share_three_connections(100),
             transfers::many_images_arrive_one_at_a_time(12),
