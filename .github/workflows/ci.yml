@@ -31,6 +31,11 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        # `builds` has the steps that compile the libraries in other ways, and do not fit into the time of .ci/run.
+        part: [main, builds]
     container:
       image: rust:1.95-bookworm
       # Network namespaces need this.
@@ -43,15 +48,20 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - uses: actions/cache@v4
+      - if: matrix.part == 'main'
+        uses: actions/cache@v4
         with:
           path: ~/.cache/ucrpc
           key: released-${{ hashFiles('tests/released/commits', 'tests/two_process/released/program.rs', 'xtask/scripts/*released.sh') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - if: github.event_name != 'schedule'
+      - if: matrix.part == 'builds'
+        run: |
+          apt-get update
+          cargo xtask test --ci docs features loom instructions msrv
+      - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
-      - if: github.event_name == 'schedule'
+      - if: matrix.part == 'main' && github.event_name == 'schedule'
         run: |
           apt-get update
           rustup toolchain install nightly --profile minimal --component miri,rust-src

@@ -41,7 +41,7 @@ fn trials() -> Vec<Trial> {
 }
 
 /// The `auto` backends run the cases that negotiation can affect. For the others, the code is the same as with
-/// `ucx-all`, `shm` and `tcp`.
+/// `ucx-all`, `shm` and `tcp`. Without `UCRPC_LONG`, so do the backends that only vary the socket or UCX's lanes.
 fn is_for(backend: &Backend, case: &Case) -> bool {
     let carrier = match case.on {
         On::All => true,
@@ -52,7 +52,9 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
         On::NoVerbs => !backend.is_verbs(),
         On::Upgrades => backend.is_ucx() || backend.name == "auto-shm",
     };
-    carrier && (case.on_auto || !backend.name.starts_with("auto")) && (backend.name != "tls" || cases::is_for_tls(case))
+    let is_variant = testkit::scale::scaled(["unix", "ucx-sysv", "ucx-all"].contains(&backend.name), false);
+    let runs_all = !is_variant && !backend.name.starts_with("auto");
+    carrier && (case.on_auto || runs_all) && (backend.name != "tls" || cases::is_for_tls(case))
 }
 
 fn run(backend: &str, case: &str) {

@@ -28,7 +28,7 @@ use std::{process::ExitCode, time::Duration};
 use libtest_mimic::Trial;
 use testkit::{backends::in_guest, child, scale};
 
-use self::case::{Case, EVERYWHERE, SPINNING, VERBS};
+use self::case::{CONCURRENT_TCP, Case, EVERYWHERE, SHM, SPINNING, VERBS};
 
 const CASES: &[&[Case]] = &[
     buffers::CASES,
@@ -47,6 +47,14 @@ const CASES: &[&[Case]] = &[
     tunnel::CASES,
 ];
 
+/// Without `UCRPC_LONG`, the cases with these prefixes run over two combinations of transport and server only.
+const COSTLY: [&str; 4] = [
+    "a_stream_that_is_dropped_while_it_opens_ends",
+    "a_thousand_large_responses",
+    "parity_",
+    "ten_thousand_dropped_calls",
+];
+
 fn main() -> ExitCode {
     child::main(trials, run, Duration::from_secs(if in_guest() { 900 } else { scale::scaled(150, 900) }))
 }
@@ -54,6 +62,8 @@ fn main() -> ExitCode {
 fn trials() -> Vec<Trial> {
     let trials = CASES.iter().copied().flatten().flat_map(|case| {
         let here = case.over.iter().filter(|over| (over.name == VERBS.name) == in_guest());
+        let is_costly = scale::scaled(COSTLY.iter().any(|prefix| case.name.starts_with(prefix)), false);
+        let here = here.filter(move |over| !is_costly || [SHM.name, CONCURRENT_TCP.name].contains(&over.name));
         here.map(|over| child::trial(format!("{}/{}", over.name, case.name), over.environment))
     });
     trials.collect()

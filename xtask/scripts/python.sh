@@ -7,7 +7,7 @@
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
 set -eu
 cd "$(dirname "$0")/../../python"
-unset CARGO_TARGET_DIR
+unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER
 out=$PWD/target
 bin=$out/venv/bin
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true MYPY_CACHE_DIR="$out/mypy"
@@ -76,7 +76,7 @@ test)
         RUSTFLAGS='-D warnings' install_released 768573b6
     fi
     cd tests
-    exec "$bin/pytest" --quiet "$@"
+    exec "$bin/pytest" --quiet --numprocesses=2 --dist=loadfile "$@"
     ;;
 fuzz)
     pip_install atheris

@@ -65,7 +65,7 @@ short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bo
     the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp
     queued_small_frames_share_messages'
 short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
-# It runs only the contract over UD too, because the layers above it cannot tell RC from UD.
+# The short form leaves UD to the suites `close` and `packets`.
 also_ud=yes
 if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc also_ud=''; fi
 
@@ -89,9 +89,7 @@ cases() { # PROGRAM BACKEND CASE...
 # Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
 # so they run one at a time.
 registration() {
-    local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp
-        two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy
-        short_messages_wait_behind_those_without_a_buffer'
+    local case all status=0 short='two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy'
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do
@@ -117,7 +115,7 @@ doctor() {
 case ${UCRPC_RDMA_SUITES:-all} in
 all)
     suites="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red"
-    [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc remapped registration packets tonic red ports" ;;
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc remapped registration packets red ports" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
 
@@ -129,7 +127,7 @@ run_suite() {
         done ;;
     close) suite 'closing over ud_verbs' closing ud_verbs ;;
     contract)
-        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ucx-ud}; do
+        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ${also_ud:+ucx-ud}}; do
             # shellcheck disable=SC2086
             suite "${part:+part of }the contract over $backend" cases contract "$backend" $part
         done ;;
@@ -149,7 +147,7 @@ run_suite() {
     doctor) if doctor; then echo 'rdma: the doctor: ok'; else echo 'rdma: the doctor: FAILED'; bad=1; fi ;;
     released) suite 'the releases' processes --ignored verbs/released/ ;;
     tonic)
-        for tls in rc ${also_ud:+ud}; do
+        for tls in rc ud; do
             suite "tonic over $tls" env UCX_TLS="$tls" UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
         done ;;
     bytes)
@@ -192,8 +190,8 @@ for name in $suites; do
     run_suite "$name"
     # The other suites test our own code, or work around faults of the system's UCX.
     case $name in contract | rpc | remapped | registration | packets | ports | doctor) ;; *) continue ;; esac
-    # In CI, the newest UCX also runs on the simulated card, but that neither pins pages nor has small packets.
-    case ${UCRPC_RDMA_SHORT:+short}/$name in short/contract | short/rpc | short/registration | short/ports) continue ;; esac
+    # In CI, the newest UCX also runs on the simulated card, but that has no small packets.
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || [ "$name" = packets ] || continue
     for library in ${UCRPC_RDMA_UCX:-}; do
         # The long forms of contract and rpc take the most time, so other versions get their short ones.
         UCRPC_UCX_LIBRARY=$library part=${UCRPC_RDMA_CASES:-$short_contract} rpc_part=${UCRPC_RDMA_CASES:-$short_rpc} run_suite "$name"

@@ -35,21 +35,14 @@ if [ "${2:-}" = rails ]; then
     exit $status
 fi
 
-# The short form has one of those cases, with the newest UCX, and saves their boot.
-if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then
-    rails "${libraries##* }" --exact rails/broken
-    switch=$(dirname "$0")/rdma-switch.sh
-    "$switch" mend , unwire && "$folder/two_process" far "$switch" unwire || status=1
-fi
-
 # What RoCE sends over the link, whichever device it is: one is removed and made again on the way.
 tc qdisc add dev eth0 clsact && tc filter add dev eth0 egress protocol ip flower ip_proto udp dst_port 4791 action ok || exit
 carried() { tc -s filter show dev eth0 egress | sed -n 's/.*Sent [0-9]* bytes \([0-9]*\) pkt.*/\1/p'; }
 before=$SECONDS sent=$(carried)
 filter=${UCRPC_RDMA_FILTER:-}
-# Without KVM, connecting can take longer than the tool's 5 s, and `guests/calls` two minutes; `guests/ended-calls` makes calls, too.
-# The suites of one guest have covered UD.
-[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip guests/calls --skip ucx-ud'
+# Without KVM, connecting can take longer than the tool's 5 s, and `guests/calls` two minutes.
+# The suites of one guest have covered calls, sizes and UD.
+[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip calls --skip guests/sizes --skip ucx-ud'
 # shellcheck disable=SC2086
 "$folder/two_process" $filter || status=$?
 # Whether it was the tests: the guests' link is QEMU's.

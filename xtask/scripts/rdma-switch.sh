@@ -2,7 +2,6 @@
 # xtask/scripts/rdma-switch.sh COMMAND [, COMMAND]...: gives a guest of `rdma-vm.sh --nodes N` several rails and a faulty switch.
 # Rail R is a VLAN on eth0. Node N has the interface rR on it, with the address 10.80.R.(N + 1)/24. TCP should use eth1.
 #   wire COUNT         makes the rails 0 to COUNT - 1
-#   unwire             removes them, and puts rxe0 on eth0 again
 #   cards RAIL...      replaces the RDMA devices: rxe0 is on the first of these rails, and so on. No process may have one open
 #   dead RAIL          the switch drops RoCE's packets to this guest, and the port stays up
 #   small-mtu RAIL     it drops those of more than 1,500 bytes
@@ -37,13 +36,6 @@ cards() {
     } | rdma -b -
 }
 
-unwire() {
-    local vlan
-    cards
-    for vlan in /sys/class/net/v[0-9]; do echo "link delete ${vlan##*/}"; done | ip -batch -
-    rdma link add rxe0 type rxe netdev eth0
-}
-
 # Packets are dropped where they arrive. If the sender's kernel refuses one, Soft-RoCE reports an error, and UCX aborts.
 drop() { # RAIL MATCH
     nft "add table netdev switch
@@ -53,7 +45,7 @@ drop() { # RAIL MATCH
 
 run() {
     case ${1:-} in
-    wire | unwire | cards) "$@" ;;
+    wire | cards) "$@" ;;
     dead) drop "$2" '' ;;
     small-mtu) drop "$2" 'udp length > 1480' ;;
     loss) drop "$2" "numgen random mod 100 < $3" ;;

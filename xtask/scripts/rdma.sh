@@ -9,7 +9,7 @@
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
 #
-# What the suites check. The short form leaves out doctor, released, faults, wake and bytes.
+# What the suites check. The short form leaves out doctor, released, faults, rails, wake, tonic and bytes.
 # - contract, rpc: The cases of every other transport pass over RC and UD, and large bodies travel as RDMA reads. Under emulation, rpc runs
 #   only a selection of cases that do not measure time, unless you set UCRPC_RDMA_ALL=1.
 # - remapped: The right bytes arrive when new memory appears at an old address, after a plain munmap system call and with a second UCX in
@@ -24,8 +24,7 @@
 #   and each reason to fall back to TCP.
 # - nodes: Between two guests, auto:// chooses RDMA and the tool works. ucrpc notices a pulled cable, and a host that loses power.
 # - rails: The README's store runs between two guests with up to eight rails. No call fails because of a path that was broken before, and
-#   one fails if a rail dies later. The long form covers routes, ARP, a moved GID, the budget of workers, and ten seeded fabrics for each
-#   UCX. The short form has one broken rail.
+#   one fails if a rail dies later. It covers routes, ARP, a moved GID, the budget of workers, and ten seeded fabrics for each UCX.
 # - wake: A sleeping UCX worker misses no wake-up. xtask/scripts/soak-rdma.sh [SECONDS] runs this for longer.
 # - close: An endpoint can be closed before its handshake has finished.
 # - tonic: A tonic client and server work over ucrpc-net.

@@ -1,8 +1,12 @@
 #!/bin/sh
-# As RUSTDOC of `cargo test --doc`, it describes each library instead of testing it. Only that command of cargo gives rustdoc the
+# As RUSTDOC of `cargo test --doc`, it describes each published library instead of testing it. Only that command of cargo gives rustdoc the
 # dependencies that were built for the tests.
+case ${CARGO_PKG_NAME:-} in released* | testkit | *-fuzz | *-interop) exit ;; esac
+
 for argument; do
     shift
     [ "$argument" = --test ] || set -- "$@" "$argument"
 done
-exec "$(dirname "$0")/rustdoc-json.sh" "$@"
+
+# The hidden items are promised too.
+RUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json --document-hidden-items

@@ -108,8 +108,7 @@ fn describe(workspace: &Workspace) -> Result<std::path::PathBuf, String> {
 
 fn main_rustdoc() -> Result<Command, String> {
     let mut command = crate::shell::command("cargo");
-    // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
-    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", "hello"]);
+    command.args(["test", "--quiet", "--workspace", "--doc"]);
     for (_, package, folder) in LIBRARIES {
         let path = root().join(folder).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
@@ -119,8 +118,8 @@ fn main_rustdoc() -> Result<Command, String> {
         }
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
-    command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-json.sh"));
-    command.env("CARGO_TARGET_DIR", root().join("target/api")).env("CARGO_BUILD_BUILD_DIR", root().join("target/lint"));
+    command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-instead-of-tests.sh"));
+    command.env("RUSTDOCFLAGS", "-D warnings --out-dir target/api/doc").env_remove("CARGO_TARGET_DIR");
     Ok(command)
 }
 

@@ -1,22 +1,23 @@
-//! The steps that `--ci` adds. With the default steps and the lints, they should stay below 40 minutes on two cores.
+//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 45 minutes on two cores.
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, MDBOOK,
-    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX,
-    UCX_HEADERS, UCX_UTILS, VALGRIND, VENV, VERBS_HEADERS,
+    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
+    UCX_UTILS, VENV, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
     Step {
         name: "suites",
-        about: "all other test programs, and the contract and the RPC suite over the other backends",
+        about: "all other test programs, and the contract and the RPC suite over further backends; in the long form, over all",
         needs: &[UCX, UCX_UTILS],
         lines: &[
             // This also builds the examples, which a test runs.
             "cargo test --workspace --no-run",
-            // The step `msrv` builds the programs outside the workspace.
-            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- --skip=the_programs_",
+            // Most cases wait, so more run than there are cores. The step `msrv` builds the programs outside the workspace.
+            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- \
+             --test-threads=$((2*$(nproc))) --skip=the_programs_",
             "cargo test --workspace --test compare_hosts -- --ignored",
         ],
         long: Long::Runs(&[
@@ -172,26 +173,10 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "features",
-        about: "the libraries build without features, and in the long form with each one alone",
-        builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh"],
-        long_adds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh each"],
-        ..STEP
-    },
-    Step {
         name: "link",
         about: "ucx_sys with libucp linked at build time",
         needs: &[UCX, UCX_HEADERS],
         builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features link"],
-        ..STEP
-    },
-    Step {
-        name: "loom",
-        about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
-        // The models spend their time in loom. Optimising the other crates would take longer than it saves.
-        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib \
-                   --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
-                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::"],
         ..STEP
     },
     Step {
@@ -231,33 +216,5 @@ pub(super) const STEPS: &[Step] = &[
         lines: &["sh xtask/scripts/python.sh test"],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
-    },
-    Step {
-        name: "instructions",
-        about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
-                the long form also counts shared writes",
-        needs: &[VALGRIND, UCX, ROOT],
-        builds: &["cargo build --release -p instructions --bins --example pick"],
-        lines: &[
-            "cargo run --release -p instructions",
-            "ulimit -n 11000 && cargo run --release -p instructions --example pick",
-        ],
-        long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
-        ..STEP
-    },
-    Step {
-        name: "msrv",
-        about: "the oldest supported Rust builds all packages as a registry would have them, and runs the tool and the \
-                README's program",
-        needs: &[OLD_RUST],
-        builds: &[
-            "sh xtask/scripts/package.sh",
-            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
-             cargo test --workspace --test outside -- the_programs_build",
-            "RUSTC=target/tools/rust/bin/rustc target/tools/rust/bin/cargo check --locked --target-dir target/msrv -p xtask",
-        ],
-        lines: &["UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
-                  cargo test --workspace --test outside"],
-        ..STEP
     },
 ];

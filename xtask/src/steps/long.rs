@@ -9,6 +9,58 @@ use crate::need::{
 
 pub(super) const STEPS: &[Step] = &[
     Step {
+        name: "docs",
+        about: "the pages of the documentation, also of the tools, build without warnings",
+        // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
+        builds: &["CARGO_TARGET_DIR=target/lint RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib \
+                   --bin xtask --bin instructions --example hello"],
+        ..STEP
+    },
+    Step {
+        name: "features",
+        about: "the libraries build without features, and in the long form with each one alone",
+        builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh"],
+        long_adds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh each"],
+        ..STEP
+    },
+    Step {
+        name: "loom",
+        about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
+        // The models spend their time in loom. Optimising the other crates would take longer than it saves.
+        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib \
+                   --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
+                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::"],
+        ..STEP
+    },
+    Step {
+        name: "instructions",
+        about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
+                the long form also counts shared writes",
+        needs: &[VALGRIND, UCX, ROOT],
+        builds: &["cargo build --release -p instructions --bins --example pick"],
+        lines: &[
+            "cargo run --release -p instructions",
+            "ulimit -n 11000 && cargo run --release -p instructions --example pick",
+        ],
+        long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
+        ..STEP
+    },
+    Step {
+        name: "msrv",
+        about: "the oldest supported Rust builds all packages as a registry would have them, and runs the tool and the \
+                README's program",
+        needs: &[OLD_RUST],
+        builds: &[
+            "sh xtask/scripts/package.sh",
+            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
+             cargo test --workspace --test outside -- the_programs_build",
+            "RUSTC=target/tools/rust/bin/rustc target/tools/rust/bin/cargo check --locked --target-dir target/msrv -p xtask",
+        ],
+        lines: &["UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
+                  cargo test --workspace --test outside"],
+        ..STEP
+    },
+    Step {
         name: "packages",
         about: "this Rust builds and runs the tool and the README's program from the packages, and from a git URL",
         needs: &[HISTORY],
