@@ -223,13 +223,13 @@ async fn crowd(scheme: &str, channels: usize, total_ms: usize) {
     assert_no_blame();
 }
 
-/// Holds the server's first message back until shortly before `connect_timeout`, and then loses the client's packets for `outage`.
-fn late_relay(server: &str, outage: Duration) -> Relay {
+/// Holds the server's first message back for `delay`, and then loses the client's packets for `outage`.
+fn late_relay(server: &str, delay: Duration, outage: Duration) -> Relay {
     Relay::start(server, move |link| {
         let mut client = link.client.try_clone().ok();
         let hold_the_first = |_: &[u8]| {
             if let Some(client) = client.take() {
-                thread::sleep(Duration::from_millis(4500));
+                thread::sleep(delay);
                 lose_packets(&client);
                 thread::spawn(move || {
                     thread::sleep(outage);
@@ -249,7 +249,9 @@ async fn late_handshakes() {
     let first = open(&address);
     first_path(&first).await;
 
-    let relays = [Duration::from_millis(800), 3 * PATIENCE].map(|outage| late_relay(&address, outage));
+    // One outage spans `connect_timeout`, and the other begins after it.
+    let ms = Duration::from_millis;
+    let relays = [late_relay(&address, ms(4500), ms(800)), late_relay(&address, ms(5500), 3 * PATIENCE)];
     let [late, lost] = relays.each_ref().map(|relay| open(relay.address()));
     let (late, lost) = tokio::join!(late.caller().connected(), lost.caller().connected());
 

@@ -104,6 +104,8 @@ pub(crate) struct Opening {
     current: Option<SocketAddr>,
     slow: Vec<Slow>,
     over_tcp: Option<Suspended>,
+    /// Set once the deadline has been postponed for a paused peer.
+    recheck_at: Option<Instant>,
 }
 
 impl Opening {
@@ -130,7 +132,15 @@ impl Opening {
             is_parked: false,
         };
         let dialler = Dialler { more: addresses, next_try: deadline, attempts: Vec::new() };
-        Self { setup, state: State::Dialling, dialler, current: None, slow: Vec::new(), over_tcp: None }
+        Self {
+            setup,
+            state: State::Dialling,
+            dialler,
+            current: None,
+            slow: Vec::new(),
+            over_tcp: None,
+            recheck_at: None,
+        }
     }
 
     pub(crate) fn address(&self) -> &Address {

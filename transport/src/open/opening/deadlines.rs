@@ -16,7 +16,7 @@ use crate::{
 /// A host counts as lost after so many retransmissions in a row, which take Linux at least 3 s.
 const RETRANSMISSIONS: u8 = 4;
 
-/// When to look again at a host that has yet to acknowledge a message.
+/// How often to look at the host of a paused peer. The kernel's keepalive notices its loss only while nothing is in flight.
 const RECHECK: Duration = Duration::from_secs(1);
 
 impl Opening {
@@ -27,11 +27,18 @@ impl Opening {
             State::Negotiating(negotiation) => negotiation.next_deadline(),
             _ => None,
         };
-        own.map_or(self.setup.deadline, |at| at.min(self.setup.deadline))
+        own.into_iter().chain(self.recheck_at).fold(self.setup.deadline, Instant::min)
     }
 
     /// Handles a deadline that has passed.
     pub(crate) fn on_timeout(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        if self.recheck_at.is_some_and(|at| io.now >= at) {
+            self.recheck_at = Some(io.after(RECHECK));
+            if self.is_host_lost() {
+                self.setup.deadline = io.now;
+            }
+        }
+
         if io.now >= self.setup.deadline && self.over_tcp.is_some() {
             return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
         }
@@ -60,16 +67,18 @@ impl Opening {
             (_, Some(Stage::Invited(_))) => false,
             (state, _) => matches!(state, State::Negotiating(_) | State::Sharing(_)),
         };
-        let is_lost = self.stream().is_some_and(|stream| crate::ucx::retransmissions(stream) >= RETRANSMISSIONS);
-        if !has_begun || is_lost || left.is_zero() {
+        if !has_begun || self.is_host_lost() || left.is_zero() {
             return false;
         }
 
-        // The kernel's keepalive ends the connection if the host is lost from now on, but only while nothing is in flight.
         self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
-        let is_in_flight = self.stream().is_some_and(|stream| crate::ucx::unanswered(stream).is_some());
-        self.setup.deadline = io.after(if is_in_flight { left.min(RECHECK) } else { left });
+        self.recheck_at = Some(io.after(RECHECK));
+        self.setup.deadline = io.after(left);
         true
+    }
+
+    fn is_host_lost(&self) -> bool {
+        self.stream().is_some_and(|stream| crate::ucx::retransmissions(stream) >= RETRANSMISSIONS)
     }
 
     /// What is under way, for the text of a timeout.
