@@ -34,8 +34,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # `builds` has the steps that compile the libraries in other ways, and do not fit into the time of .ci/run.
-        part: [main, builds]
+        # `rest` has the steps that do not fit into the time of .ci/run.
+        part: [main, rest]
     container:
       image: rust:1.95-bookworm
       # Network namespaces need this.
@@ -55,10 +55,10 @@ jobs:
           key: released-${{ hashFiles('tests/released/commits', 'tests/two_process/released/program.rs', 'xtask/scripts/*released.sh') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - if: matrix.part == 'builds'
+      - if: matrix.part == 'rest'
         run: |
           apt-get update
-          cargo xtask test --ci docs features loom instructions msrv
+          cargo xtask test --ci docs features loom instructions msrv tunnel
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
       - if: matrix.part == 'main' && github.event_name == 'schedule'

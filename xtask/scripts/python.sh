@@ -76,7 +76,7 @@ test)
         RUSTFLAGS='-D warnings' install_released 768573b6
     fi
     cd tests
-    exec "$bin/pytest" --quiet --numprocesses=2 --dist=loadfile "$@"
+    exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
 fuzz)
     pip_install atheris

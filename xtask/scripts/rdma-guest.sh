@@ -65,9 +65,13 @@ short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bo
     the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp
     queued_small_frames_share_messages'
 short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
-# The short form leaves UD to the suites `close` and `packets`.
+# CI leaves UD to the suites `close` and `packets`, and most cases to the simulated card.
 also_ud=yes
-if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc also_ud=''; fi
+if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then
+    part='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send an_abort_ends_every_frame_once'
+    rpc_part='messages_of_every_size_arrive dropping_a_call_drops_its_handler'
+    also_ud=''
+fi
 
 [ -z "${UCRPC_RDMA_CASES:-}" ] || part=$UCRPC_RDMA_CASES rpc_part=$UCRPC_RDMA_CASES
 

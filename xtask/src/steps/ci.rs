@@ -2,9 +2,9 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, MDBOOK,
-    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
-    UCX_UTILS, VENV, VERBS_HEADERS,
+    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, MDBOOK, NAMESPACES,
+    NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VENV,
+    VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -97,13 +97,6 @@ pub(super) const STEPS: &[Step] = &[
         // Virtual machines are slow without KVM.
         lines: &["bash xtask/scripts/rdma.sh"],
         long: Long::Unsets("UCRPC_RDMA_SHORT"),
-        ..STEP
-    },
-    Step {
-        name: "tunnel",
-        about: "programs that know nothing of ucrpc, through ucrpc tunnel",
-        needs: &[UCX, REDIS, IPERF, POSTGRES],
-        lines: &["cargo test --workspace --test tunnel -- --ignored"],
         ..STEP
     },
     Step {

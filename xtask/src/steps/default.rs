@@ -27,7 +27,9 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "calls",
         about: "the transport's contract and the RPC suite, over TCP and shared memory",
-        lines: &["UCRPC_BACKENDS=tcp,shm cargo test --workspace --test contract --test rpc --no-fail-fast"],
+        // Most cases wait, so more run than there are cores.
+        lines: &["UCRPC_BACKENDS=tcp,shm cargo test --workspace --test contract --test rpc --no-fail-fast -- \
+                  --test-threads=$((2*$(nproc)))"],
         ..STEP
     },
     Step {
@@ -36,7 +38,8 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[ANY_UCX],
         lines: &[
             "cargo test --workspace --lib --no-fail-fast -- ucx::",
-            "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract --test rpc --no-fail-fast",
+            "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract --test rpc --no-fail-fast -- \
+             --test-threads=$((2*$(nproc)))",
         ],
         ..STEP
     },
@@ -44,7 +47,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "card",
         about: "both suites over RDMA on the simulated card",
         needs: card::NEEDS,
-        // Under this limit, UCX's queues are small, and it starts much faster. Most cases wait, so more run than there are cores.
+        // Under this limit, UCX's queues are small, and it starts much faster.
         lines: &["UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card prlimit --memlock=1073741824 \
                   cargo test --workspace --test contract --test rpc --no-fail-fast -- --test-threads=$((2*$(nproc)))"],
         long: Long::Runs(&[

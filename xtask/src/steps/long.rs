@@ -2,9 +2,9 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, ISCSI, JQ, LAUNCHERS,
-    LIBCLANG, MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, UCX_HEADERS, VALGRIND, VENV,
-    VERBS,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
+    LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT, UCX,
+    UCX_HEADERS, VALGRIND, VENV, VERBS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -58,6 +58,13 @@ pub(super) const STEPS: &[Step] = &[
         ],
         lines: &["UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
                   cargo test --workspace --test outside"],
+        ..STEP
+    },
+    Step {
+        name: "tunnel",
+        about: "programs that know nothing of ucrpc, through ucrpc tunnel",
+        needs: &[UCX, REDIS, IPERF, POSTGRES],
+        lines: &["cargo test --workspace --test tunnel -- --ignored"],
         ..STEP
     },
     Step {
