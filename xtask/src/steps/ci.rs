@@ -10,7 +10,7 @@ use crate::need::{
 pub(super) const STEPS: &[Step] = &[
     Step {
         name: "suites",
-        about: "all other test programs, and the contract and the RPC suite over further backends; in the long form, over all",
+        about: "all other test programs, and the contract and the RPC suite over the other backends",
         needs: &[UCX, UCX_UTILS],
         lines: &[
             // This also builds the examples, which a test runs.

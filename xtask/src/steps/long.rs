@@ -1,6 +1,6 @@
 //! The steps that take too long for CI.
 
-use super::step::{STEP, Step};
+use super::step::{FULL_COUNTS, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
     LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT, UCX,
@@ -111,6 +111,7 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp,ucx-posix,ucx-all \
              cargo test --workspace --test contract",
         ],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
@@ -205,11 +206,12 @@ pub(super) const STEPS: &[Step] = &[
             // Over its TCP, Debian's UCX 1.13 now and then crashes on so many short connections (sys/bindings.md).
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp UCRPC_CYCLES=10000 \
              cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 messages_in_turn",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- generated_conversations calls_outlive_a_flow",
+            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
+            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
+            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 messages_in_turn",
+            "cargo test --release -p ucrpc --test ordinary -- generated_conversations calls_outlive_a_flow",
         ],
+        long: FULL_COUNTS,
         ..STEP
     },
     Step {
