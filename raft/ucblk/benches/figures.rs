@@ -11,9 +11,10 @@ use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use bed::{Bed, Process, eventually, filled, shell, sleep, write};
+use bed::{Bed, eventually, filled, shell, sleep, spawn, write};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use testkit::process::Process;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 
@@ -52,7 +53,7 @@ impl Contender {
         let bed = Bed::new("tcp", "");
         let line =
             format!("truncate -s {size} image; exec qemu-nbd -t -f raw -x v -k $PWD/v.sock --cache={cache} image");
-        let server = Process::start(&mut shell(&bed.root, &line));
+        let server = spawn(&mut shell(&bed.root, &line));
         eventually("qemu-nbd listens", async || bed.root.join("v.sock").exists().then_some(())).await;
         Self { name: format!("`qemu-nbd --cache={cache}`, one file"), server, bed }
     }
@@ -60,7 +61,7 @@ impl Contender {
     /// The CPU time of the NBD server and its nodes so far, in microseconds.
     fn cpu_time(&self) -> f64 {
         let ticks = |process: &Process| {
-            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.0.id())).unwrap();
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.id())).unwrap();
             // These are `utime` and `stime` of proc_pid_stat(5).
             stat.rsplit_once(") ")
                 .unwrap()
@@ -94,7 +95,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// The sum of a field of `/proc/PID/task/*/status` over a node's threads, or its value for the process.
 fn status(process: &Process, field: &str, of_threads: bool) -> u64 {
-    let tasks = std::fs::read_dir(format!("/proc/{}/task", process.0.id())).unwrap().flatten();
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", process.id())).unwrap().flatten();
     let texts = tasks
         .take(if of_threads { usize::MAX } else { 1 })
         .filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());

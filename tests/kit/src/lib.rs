@@ -10,7 +10,6 @@
 #![allow(missing_docs, reason = "only tests use this crate, and many names need no more words")]
 
 pub mod block_on;
-pub mod certs;
 pub mod child;
 pub mod counters;
 pub mod hosts;
@@ -20,6 +19,9 @@ pub mod relay;
 pub mod releases;
 pub mod scale;
 pub mod wait;
+
+#[cfg(feature = "certs")]
+pub mod certs;
 
 #[cfg(feature = "transport")]
 pub mod backends;

@@ -51,6 +51,13 @@ impl Process {
         wait.blocking("the process ends", || self.0.try_wait().expect("a child").ok_or("it runs"))
     }
 
+    /// Sends SIGTERM, and returns true if the process then ends with 0. The test's other tasks go on meanwhile.
+    pub async fn terminate(mut self) -> bool {
+        self.signal(Signal::TERM);
+        let wait = Wait::up_to(SIGNAL_DELAY).every(Duration::from_millis(5));
+        wait.until("the process ends", || self.0.try_wait().expect("a child")).await.success()
+    }
+
     fn stands_still(&self) -> bool {
         let threads = std::fs::read_dir(format!("/proc/{}/task", self.0.id())).expect("the process exists");
         threads.flatten().all(|thread| {

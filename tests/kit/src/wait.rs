@@ -58,6 +58,17 @@ impl Wait {
         }
     }
 
+    /// Like [`Self::until`], for a check that awaits something, such as a call.
+    pub async fn asking<C: Check>(self, what: &str, mut check: impl AsyncFnMut() -> C) -> C::Value {
+        let began = Instant::now();
+        loop {
+            if let Some(value) = self.judge(what, began, check().await) {
+                return value;
+            }
+            tokio::time::sleep(self.pause).await;
+        }
+    }
+
     #[track_caller]
     fn judge<C: Check>(self, what: &str, began: Instant, check: C) -> Option<C::Value> {
         match check.into_result() {
@@ -68,7 +79,7 @@ impl Wait {
     }
 }
 
-/// What a condition returns: a `bool`, or a `Result` with the value to wait for and the state to print on failure.
+/// What a condition returns: a `bool`, an `Option` with the value to wait for, or a `Result` that also has a state to print on failure.
 pub trait Check {
     type Value;
 
@@ -80,6 +91,14 @@ impl Check for bool {
 
     fn into_result(self) -> Result<(), impl Debug> {
         if self { Ok(()) } else { Err(false) }
+    }
+}
+
+impl<T> Check for Option<T> {
+    type Value = T;
+
+    fn into_result(self) -> Result<T, impl Debug> {
+        self.ok_or(None::<()>)
     }
 }
 

@@ -360,11 +360,11 @@ fn a_part_shares_its_frame_only_if_it_is_much_of_it() {
     }
 }
 
-fn wait_until(is_done: impl Fn() -> bool) {
+fn wait_for(what: &str, is_true: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_done() {
-        assert!(Instant::now() < deadline);
-        std::thread::sleep(Duration::from_millis(2));
+    while !is_true() {
+        assert!(Instant::now() < deadline, "{what}");
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -395,11 +395,11 @@ fn an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_
     assert!(!region.is_registered());
     let pool = without_classes(u64::MAX);
     pool.set_registrar(Arc::new(first.clone()));
-    wait_until(|| region.is_registered());
+    wait_for("the region is registered", || region.is_registered());
     drop(region);
     let is_registered = |by: &Device| matches!(adopted::find(&slice, by.clone()), adopted::Found::Registered(_));
     assert!(is_registered(&first) && !is_registered(&second), "a transfer does not wait");
-    wait_until(|| is_registered(&second));
+    wait_for("the second one is registered", || is_registered(&second));
     (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
     assert!(!unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
     assert_eq!([&first, &second].map(|device| device.registrations.load(SeqCst)), [1, 1]);
@@ -443,7 +443,9 @@ fn adopted_regions_displace_those_of_the_pool_and_a_failure_is_not_repeated_at_o
     if let Some(earlier) = Instant::now().checked_sub(adopted::RETRY) {
         all.adoption.as_ref().unwrap().lock().attempts[0].at = earlier;
     }
-    wait_until(|| matches!(adopted::find(&bytes, device.clone()), adopted::Found::Registered(_)));
+    wait_for("the bytes are registered", || {
+        matches!(adopted::find(&bytes, device.clone()), adopted::Found::Registered(_))
+    });
 }
 
 /// The oracle knows of each byte whether it is lent.
@@ -555,7 +557,7 @@ fn with_the_last_mappings_a_buffer_starts_no_thread_and_a_later_one_does() {
     let _first = pool.get(LARGE, Purpose::Receive).unwrap();
     drop(taken);
     assert_eq!(threads(), before);
-    wait_until(|| pool.get(LARGE, Purpose::Receive).is_ok() && threads() > before);
+    wait_for("another thread has started", || pool.get(LARGE, Purpose::Receive).is_ok() && threads() > before);
 }
 
 #[test]

@@ -2,9 +2,10 @@
 
 use futures_util::future::join_all;
 use openraft::errors::{Fatal, RaftError};
+use testkit::wait::until;
 use ucrpc_openraft::Batcher;
 
-use crate::bed::{Group, TCP, calm, soon, three, until};
+use crate::bed::{Group, TCP, calm, soon, three};
 use crate::kinds::{Command, Plain};
 
 fn text(value: impl ToString) -> Command {

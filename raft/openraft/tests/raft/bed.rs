@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::{Config, Raft, RaftNetworkFactory, SnapshotPolicy};
+use testkit::wait::until;
 use tokio::sync::oneshot;
 use ucrpc::raw::service::{MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc::{Bytes, CallContext, Channel, Server, Service};
@@ -26,15 +27,6 @@ pub const CLUSTER: &str = "test";
 
 pub async fn soon<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("timed out: {what}"))
-}
-
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    soon(what, async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
 }
 
 #[track_caller]

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError};
+use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::raw::client::RawCall;
 use ucrpc::{Bytes, CallContext, Channel, ClientInterceptor, Code, Server, ServerBuilder, Status};
 use ucrpc_openraft::{Leader, not_leader, redirect_read, redirect_write};
 
-use crate::bed::{PATIENCE, TCP, assert_says, noise, until};
+use crate::bed::{PATIENCE, TCP, assert_says, noise};
 use crate::kinds::{Kind, Plain};
 
 mod proto {

@@ -1,18 +1,17 @@
 //! Runs the code of README.md, and checks that the README has exactly that code.
 
 use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Instant;
 
 use openraft::ReadPolicy;
+use testkit::ports;
+use testkit::process::Process;
 use ucrpc::{CallContext, Code, ServerInterceptor, Service, Status};
 use ucrpc_openraft::{Leader, redirect_read, redirect_write};
 
 use super::*;
-
-#[path = "../../../../tests/kit/src/ports.rs"]
-mod ports;
 
 mod proto {
     ucrpc::include_proto!("register");
@@ -59,15 +58,6 @@ fn every_rust_block_of_the_readme_is_compiled() {
     }
 }
 
-struct Process(Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Waits until `count` nodes have printed the same entry, written by a leader other than `dead`, and returns that leader.
 fn common_entry(lines: &mpsc::Receiver<String>, count: usize, dead: usize) -> usize {
     let (deadline, mut printed) = (Instant::now() + PATIENCE, BTreeMap::<String, usize>::new());
@@ -101,8 +91,8 @@ fn three_processes_of_the_readme_commit_and_survive_their_leader() {
         let mut command = Command::new(env::current_exe().unwrap());
         command.args(["three_processes_of_the_readme", "--nocapture"]).env("RAFT_TEST_CHILD", "1");
         command.env("NODE", id.to_string()).env("NODES", &nodes).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Process(command.spawn().unwrap());
-        let (output, sender) = (BufReader::new(process.0.stdout.take().unwrap()), sender.clone());
+        let mut process = Process::spawn(&mut command);
+        let (output, sender) = (BufReader::new(process.stdout.take().unwrap()), sender.clone());
         std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
         (id, process)
     };

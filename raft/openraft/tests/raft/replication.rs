@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, ReadPolicy, ServerState};
+use testkit::wait::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use ucrpc_openraft::Blob;
 
-use crate::bed::{Group, PATIENCE, TCP, calm, noise, soon, three, until};
+use crate::bed::{Group, PATIENCE, TCP, calm, noise, soon, three};
 use crate::kinds::{Command, Document, Field, Named, Plain};
 
 async fn commit_over(listen: &str, transport: &str) {

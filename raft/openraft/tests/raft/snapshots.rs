@@ -14,11 +14,12 @@ use openraft::raft::SnapshotResponse;
 use openraft::testing::log_id;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Snapshot, SnapshotMeta, Vote};
+use testkit::wait::until;
 use tokio::sync::oneshot;
 use ucrpc::{Bytes, Streaming};
 use ucrpc_openraft::{Codec, Postcard};
 
-use crate::bed::{CLUSTER, Group, Node, PATIENCE, Replica, TCP, assert_says, calm, noise, proto, soon, three, until};
+use crate::bed::{CLUSTER, Group, Node, PATIENCE, Replica, TCP, assert_says, calm, noise, proto, soon, three};
 use crate::kinds::{Command, Document, Named, Plain, SNAPSHOT_LIMIT, Scripted, Transfer};
 use crate::machine::image;
 

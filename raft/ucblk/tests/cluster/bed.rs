@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+use testkit::process::Process;
+use testkit::wait::Wait;
 use ucblk::access::Access;
 use ucblk::cluster::Cluster;
 use ucblk::disk::OpenVolume;
@@ -30,40 +31,15 @@ pub const RELEASED_LAST: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../releas
 
 pub const BLOCK: u64 = 4096;
 
-/// A process that is killed when this is dropped.
-pub struct Process(pub Child);
-
-impl Process {
-    pub fn start(command: &mut Command) -> Self {
-        Self(command.stdin(Stdio::null()).spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
-    }
-
-    pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.0), signal).unwrap();
-    }
-
-    /// Sends SIGTERM, and returns true if the process then ends with 0.
-    pub async fn terminate(mut self) -> bool {
-        self.signal(Signal::TERM);
-        eventually("the process ends", async || self.0.try_wait().unwrap()).await.success()
-    }
+/// Starts a program that cannot read the test's terminal.
+#[track_caller]
+pub fn spawn(command: &mut Command) -> Process {
+    Process::spawn(command.stdin(Stdio::null()))
 }
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
-
-pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(began.elapsed() < Duration::from_secs(90), "it never happened that {what}");
-        sleep(20).await;
-    }
+/// Waits with the limit and the pause that suit checks which call the nodes.
+pub async fn eventually<T>(what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
+    Wait::up_to(Duration::from_secs(90)).every(Duration::from_millis(20)).asking(what, check).await
 }
 
 pub async fn sleep(millis: u64) {
@@ -226,7 +202,7 @@ impl Bed {
 
     /// What a node's process has read from files so far.
     pub fn bytes_read(&self, node: usize) -> u64 {
-        let io = std::fs::read_to_string(format!("/proc/{}/io", self.nodes[&node].0.id())).unwrap();
+        let io = std::fs::read_to_string(format!("/proc/{}/io", self.nodes[&node].id())).unwrap();
         io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
     }
 
@@ -245,7 +221,7 @@ impl Bed {
 
     pub fn spawn(&mut self, node: usize) {
         let log = File::options().append(true).create(true).open(self.root.join(format!("log{node}"))).unwrap();
-        let process = Process::start(self.serve(node).stderr(log));
+        let process = spawn(self.serve(node).stderr(log));
         self.nodes.insert(node, process);
     }
 
@@ -255,7 +231,7 @@ impl Bed {
         nodes.iter().for_each(|node| self.spawn(*node));
         for (node, before) in nodes.iter().zip(before) {
             eventually("the node serves", async || {
-                assert_eq!(self.nodes.get_mut(node).unwrap().0.try_wait().unwrap(), None, "node {node} has ended");
+                assert_eq!(self.nodes.get_mut(node).unwrap().try_wait().unwrap(), None, "node {node} has ended");
                 (started(self, *node) > before).then_some(())
             })
             .await;
@@ -368,7 +344,7 @@ impl Bed {
     /// Starts `ucblk nbd` at the socket `v.sock`.
     pub async fn export(&self) -> Process {
         let said = self.root.join("export.out");
-        let export = Process::start(self.command("nbd v --take-over").stdout(File::create(&said).unwrap()));
+        let export = spawn(self.command("nbd v --take-over").stdout(File::create(&said).unwrap()));
         eventually("it is exported", async || {
             std::fs::read_to_string(&said).unwrap().contains("nbd+unix").then_some(())
         })

@@ -14,7 +14,7 @@ use ucrpc::raw::call::MethodName;
 use ucrpc::raw::client::Call;
 use ucrpc::{Channel, Code};
 
-use crate::bed::{Bed, Process, UCBLK, eventually, filled, output, read, shell, sleep, write};
+use crate::bed::{Bed, UCBLK, eventually, filled, output, read, shell, sleep, spawn, write};
 
 /// With this, no stall of a busy machine causes an election.
 pub const PATIENT: &str = "--election-timeout 3000";
@@ -38,7 +38,7 @@ pub async fn volumes_are_created_listed_and_deleted() {
     assert!(listed.lines().count() == 2 && listed.contains("3 of 3"), "{listed}");
 
     let export = bed.export().await;
-    assert!(bed.run("list").await.contains(&format!("process {}", export.0.id())));
+    assert!(bed.run("list").await.contains(&format!("process {}", export.id())));
     bed.refuses("delete v", "is open").await;
     bed.refuses("nbd v --take-over", "cannot listen on v.sock").await;
     bed.refuses("nbd v --tcp 0.0.0.0:0", "only loopback").await;
@@ -64,7 +64,7 @@ pub async fn the_local_cluster_restarts_its_nodes() {
         said().lines().filter_map(|line| Pid::from_raw(line.split_once("process ")?.1.parse().ok()?)).collect()
     };
     let out = File::create(bed.root.join("said")).unwrap();
-    let cluster = Process::start(bed.command("cluster --dir data").stdout(out.try_clone().unwrap()).stderr(out));
+    let cluster = spawn(bed.command("cluster --dir data").stdout(out.try_clone().unwrap()).stderr(out));
     eventually("it is ready", async || said().contains("is ready").then_some(())).await;
     bed.refuses("cluster --dir data", "another ucblk is using").await;
     bed.run("create v 1M").await;
@@ -150,8 +150,7 @@ pub async fn status_fails_until_every_replica_can_stand_in() {
     let is_purged = async || disk.write(0, filled(1, 1 << 20)).await.ok().filter(|()| !(0..3).any(first_file));
     eventually("the log is purged", is_purged).await;
     bed.start(&[3]).await;
-    let replace =
-        Process::start(bed.command(&format!("replace {} {}", bed.address(0), bed.address(3))).stdout(Stdio::null()));
+    let replace = spawn(bed.command(&format!("replace {} {}", bed.address(0), bed.address(3))).stdout(Stdio::null()));
     assert!(!says(&bed, "of the image").await.0);
     drop(replace);
     assert!(bed.run(&format!("replace {} {}", bed.address(3), bed.address(0))).await.contains("is cancelled"));
@@ -372,7 +371,7 @@ pub async fn the_export_listens_as_asked_and_closes_on_a_hang_up() {
     let start = async |line: &str| {
         let line = format!("exec {line} >said");
         let mut command = shell(&bed.root, &line);
-        let export = Process::start(command.env("UCBLK_NODES", bed.address(0)));
+        let export = spawn(command.env("UCBLK_NODES", bed.address(0)));
         let said = async || std::fs::read_to_string(bed.root.join("said")).ok().filter(|said| said.contains("is at"));
         let said = eventually("it is exported", said).await;
         bed.sh("rm said").await;
@@ -382,7 +381,7 @@ pub async fn the_export_listens_as_asked_and_closes_on_a_hang_up() {
     assert_eq!(bed.sh("stat -c %a v.sock").await, "660\n");
     bed.refuses("nbd v --take-over", "give another --socket").await;
     export.signal(Signal::HUP);
-    assert!(eventually("the export ends", async || export.0.try_wait().unwrap()).await.success());
+    assert!(eventually("the export ends", async || export.try_wait().unwrap()).await.success());
 
     let (export, said) = start(&format!("env --ignore-signal=HUP {UCBLK} nbd v --tcp localhost:0")).await;
     assert!(said.contains("nbd://127.0.0.1:"), "{said}");

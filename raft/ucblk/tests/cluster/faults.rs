@@ -8,9 +8,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
+use testkit::process::Process;
 use ucblk::proto::Role;
 
-use crate::bed::{BLOCK, Bed, Process, eventually, output, sleep};
+use crate::bed::{BLOCK, Bed, eventually, output, sleep, spawn};
 use crate::sick::{Frozen, on_own_disks};
 
 const SIZE: u64 = 64 << 20;
@@ -52,9 +53,9 @@ struct Guest(Process);
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        if self.0.0.try_wait().is_ok_and(|status| status.is_none()) {
+        if self.0.try_wait().is_ok_and(|status| status.is_none()) {
             self.0.signal(Signal::TERM);
-            let _ = self.0.0.wait();
+            let _ = self.0.wait();
         }
     }
 }
@@ -64,7 +65,7 @@ impl Guest {
         bed.sh("mkdir share; head -c 8M /dev/urandom >share/still").await;
         let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../xtask/scripts/rdma-vm.sh"));
         command.args(["--cpus", "1", "--timeout", "3600", "--share", ".", "--work", "../vm", "--", "sh", "-ec", GUEST]);
-        let mut guest = Self(Process::start(command.current_dir(bed.root.join("share"))));
+        let mut guest = Self(spawn(command.current_dir(bed.root.join("share"))));
         guest.runs_until(|| bed.root.join("share/booted").exists()).await;
         let mut monitor = UnixStream::connect(bed.root.join("vm/node0.mon")).unwrap();
         let drive = "driver=raw,discard=unmap,file.driver=nbd,file.server.type=unix,file.server.path=../v.sock";
@@ -82,7 +83,7 @@ impl Guest {
     async fn runs_until(&mut self, is_done: impl Fn() -> bool) {
         let began = Instant::now();
         while !is_done() {
-            assert_eq!(self.0.0.try_wait().unwrap(), None, "the guest has ended");
+            assert_eq!(self.0.try_wait().unwrap(), None, "the guest has ended");
             assert!(began.elapsed() < Duration::from_secs(900), "the guest hangs");
             sleep(100).await;
         }
@@ -188,7 +189,7 @@ pub async fn run() {
     }
     bed.sh(": >share/stop").await;
     guest.runs_until(|| bed.root.join("vm/node0/rc").exists()).await;
-    assert!(eventually("the guest ends", async || guest.0.0.try_wait().unwrap()).await.success());
+    assert!(eventually("the guest ends", async || guest.0.try_wait().unwrap()).await.success());
     bed.assert_equal_images().await;
     println!("the guest has verified {} rounds without an error", bed.sh("tail -1 share/rounds").await.trim());
 }

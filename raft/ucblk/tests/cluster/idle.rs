@@ -63,7 +63,7 @@ pub async fn two_hundred_volumes_cost_little() {
     const VOLUMES: usize = 200;
     let mut bed = Bed::new("auto", PATIENT);
     bed.start_all().await;
-    let process = format!("/proc/{}", bed.nodes[&0].0.id());
+    let process = format!("/proc/{}", bed.nodes[&0].id());
     let field = |file: &str, at: usize| -> u64 {
         std::fs::read_to_string(format!("{process}/{file}")).unwrap().split(' ').nth(at).unwrap().parse().unwrap()
     };

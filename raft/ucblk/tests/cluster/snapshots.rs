@@ -4,12 +4,13 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
+use testkit::process::Process;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 use ucblk::proto::SnapshotRequest;
 use ucrpc::Code;
 
-use crate::bed::{BLOCK, Bed, Process, eventually, filled};
+use crate::bed::{BLOCK, Bed, eventually, filled, spawn};
 use crate::commands::PATIENT;
 
 const MIB: u64 = 1 << 20;
@@ -58,7 +59,7 @@ fn moment_of(image: &[u8], least: u64, most: u64) -> u64 {
 /// Starts a command, and returns when it has named the node that it copies from.
 async fn begin(bed: &Bed, line: &str) -> (Process, usize) {
     let said = bed.root.join("said");
-    let process = Process::start(bed.command(line).stdout(File::create(&said).unwrap()));
+    let process = spawn(bed.command(line).stdout(File::create(&said).unwrap()));
     let source = eventually("the copy begins", async || {
         let said = std::fs::read_to_string(&said).unwrap();
         bed.members.into_iter().find(|node| said.contains(&format!("from {}, as it is now", bed.address(*node))))
@@ -67,7 +68,7 @@ async fn begin(bed: &Bed, line: &str) -> (Process, usize) {
 }
 
 async fn succeeds(mut process: Process) {
-    assert!(eventually("the command ends", async || process.0.try_wait().unwrap()).await.success());
+    assert!(eventually("the command ends", async || process.try_wait().unwrap()).await.success());
 }
 
 pub async fn a_snapshot_under_writes_is_a_state_that_the_volume_had() {
@@ -209,17 +210,17 @@ pub async fn ext4_under_fio_is_clean_after_its_journal() {
     let _export = bed.export().await;
     let fuse = crate::files::Mount(bed.root.join("fuse"));
     bed.sh("mkdir fuse mounted").await;
-    let _nbdfuse = Process::start(&mut crate::bed::shell(&bed.root, "exec nbdfuse fuse/disk --unix v.sock"));
+    let _nbdfuse = spawn(&mut crate::bed::shell(&bed.root, "exec nbdfuse fuse/disk --unix v.sock"));
     eventually("nbdfuse serves", async || fuse.0.join("disk").exists().then_some(())).await;
     let _mounted = crate::files::Mount(bed.root.join("mounted"));
     bed.sh("mkfs.ext4 -qF fuse/disk; mount -t ext4 -o loop fuse/disk mounted").await;
     bed.sh("head -c 12M /dev/urandom >before; cp before mounted; sync -f mounted").await;
     let fio = "exec fio --name=v --thread --directory=mounted --rw=randwrite --size=16M --nrfiles=200 --create_on_open=1 \
                --fallocate=none --fsync=4 --time_based --runtime=200 >/dev/null";
-    let mut fio = Process::start(&mut crate::bed::shell(&bed.root, fio));
+    let mut fio = spawn(&mut crate::bed::shell(&bed.root, fio));
     eventually("fio writes", async || (bed.sh("ls mounted").await.lines().count() > 10).then_some(())).await;
     bed.run("snapshot v image").await;
-    assert_eq!(fio.0.try_wait().unwrap(), None);
+    assert_eq!(fio.try_wait().unwrap(), None);
     fio.terminate().await;
     bed.sh("umount mounted; e2fsck -p -E journal_only image; e2fsck -fn image").await;
     bed.sh("debugfs -R 'cat before' image | cmp - before").await;

@@ -4,17 +4,18 @@ use std::fs::File;
 use std::process::Command;
 use std::time::Duration;
 
+use testkit::process::Process;
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
 
-use crate::bed::{Bed, Process, eventually, filled, write};
+use crate::bed::{Bed, eventually, filled, spawn, write};
 use crate::commands::PATIENT;
 
 async fn strace(bed: &Bed, node: usize, options: &str) -> Process {
-    let (said, pid) = (bed.root.join(format!("strace{node}")), bed.nodes[&node].0.id().to_string());
+    let (said, pid) = (bed.root.join(format!("strace{node}")), bed.nodes[&node].id().to_string());
     let mut command = Command::new("strace");
     command.args(["-f", "-y", "-p", &pid]).args(options.split(' ')).stderr(File::create(&said).unwrap());
-    let strace = Process::start(&mut command);
+    let strace = spawn(&mut command);
     eventually("strace has attached", async || {
         std::fs::read_to_string(&said).unwrap().contains("attached").then_some(())
     })

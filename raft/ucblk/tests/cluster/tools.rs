@@ -1,6 +1,6 @@
 //! Other people's programs judge the export, while one leader after the other is killed. They need fio, QEMU's tools, nbdfuse and root.
 
-use crate::bed::{Bed, Process, eventually, output, shell, sleep};
+use crate::bed::{Bed, eventually, output, shell, sleep, spawn};
 use crate::files::Mount;
 
 const URI: &str = "nbd+unix:///v?socket=v.sock";
@@ -50,7 +50,7 @@ pub async fn ext4_stays_clean_while_leaders_die() {
     let mut bed = Bed::new("auto", "--checkpoint 8M").with_volume("64M").await;
     let (_export, fuse) = (bed.export().await, Mount(bed.root.join("fuse")));
     bed.sh("mkdir fuse files mounted; for i in $(seq 200); do head -c $((i * 700)) /dev/urandom >files/$i; done").await;
-    let _nbdfuse = Process::start(&mut shell(&bed.root, &format!("exec nbdfuse fuse/disk '{URI}'")));
+    let _nbdfuse = spawn(&mut shell(&bed.root, &format!("exec nbdfuse fuse/disk '{URI}'")));
     eventually("nbdfuse serves", async || fuse.0.join("disk").exists().then_some(())).await;
     let _mounted = Mount(bed.root.join("mounted"));
     let mount = "mount -t ext4 -o loop fuse/disk mounted";

@@ -41,14 +41,6 @@ fn receive(pool: &Pool) -> (PoolBuf, bool) {
     (buf, preparation.is_some())
 }
 
-fn wait_for(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !is_true() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 #[test]
 fn a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them() {
     if !is_alone("preparing::a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them") {
