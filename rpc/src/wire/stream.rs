@@ -17,12 +17,16 @@
 //! **Closing** ends both directions. Messages that have arrived by then are still delivered. If both sides are ucrpc,
 //! they can end one direction alone, and say whether its messages are complete: see [`StreamFrameKind::End`].
 
+mod config;
 mod frames;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use thiserror::Error;
 
-pub use self::frames::DataFrames;
+use self::config::AHEAD;
+pub use self::{config::StreamConfig, frames::DataFrames};
 use super::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
 
 /// The id that a server sends if it does not accept a stream.
@@ -30,60 +34,6 @@ pub const INVALID_STREAM_ID: i64 = -1;
 
 /// The kind of the frame whose `consumed_size` is the window of its sender. A peer that does not know the kind ignores it.
 pub(crate) const WINDOW: StreamFrameKind = StreamFrameKind::Other(125);
-
-/// Limits of a stream, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct StreamConfig {
-    /// How much this side may write before the peer consumes it. The last message may exceed the limit. 0 means no
-    /// limit. Default: 2 MiB, like brpc. With a limit, a reader that is ucrpc's also keeps this side from being more than
-    /// 65,536 messages ahead, however short they are.
-    pub window: u64,
-    /// After how many consumed bytes a reader reports to the writer. Default: 256 KiB.
-    pub feedback_step: u64,
-    /// The longest message that this side accepts or writes. Default: 16 MiB.
-    pub max_message: usize,
-    /// How much the peer may send before the application consumes it. Beyond that the stream is reset, because the peer
-    /// ignores its window or has a larger one. Default: 20 MiB, enough for brpc's window and its longest message. With a
-    /// larger [`Self::max_message`], the default is 4 MiB more than that.
-    pub max_unconsumed: u64,
-    /// The most data in one frame. Longer messages are sent in several frames, so that other calls on the connection
-    /// get their turn. Default: 1 MiB.
-    pub max_segment: usize,
-    /// If it is not 0, this side announces it, and `window` grows to it as far as the peer has announced as much.
-    pub(crate) wide_window: u64,
-}
-
-/// What a peer may send ahead of its longest message: twice brpc's window.
-const AHEAD: u64 = 4 << 20;
-
-impl StreamConfig {
-    /// Allows messages of up to `bytes`, if that is more than the default.
-    pub(crate) fn allow_messages(&mut self, bytes: usize) {
-        self.max_message = bytes.max(Self::default().max_message);
-    }
-
-    /// Sets the window of generated streams. It exceeds the default only towards a peer that has announced as much, because any
-    /// other would reset the stream at its `max_unconsumed`.
-    pub(crate) fn offer_window(&mut self, bytes: u64) {
-        let usual = Self::default().window;
-        self.window = bytes.clamp(1, usual);
-        self.wide_window = if bytes > usual { bytes } else { 0 };
-    }
-}
-
-impl Default for StreamConfig {
-    fn default() -> Self {
-        Self {
-            window: 2 << 20,
-            feedback_step: 256 << 10,
-            max_message: 16 << 20,
-            max_unconsumed: (16 << 20) + AHEAD,
-            max_segment: 1 << 20,
-            wide_window: 0,
-        }
-    }
-}
 
 /// The effect of a frame from the peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -558,84 +508,5 @@ pub fn response_frame(client: i64, server: Option<i64>) -> StreamFrameMeta {
     StreamFrameMeta {
         has_continuation: Some(false),
         ..StreamFrameMeta::new(StreamFrameKind::Data, client, Some(source))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A writer and its reader, and the feedback frames between them.
-    struct Pair {
-        writer: Stream,
-        reader: Stream,
-        reports: usize,
-    }
-
-    impl Pair {
-        fn new(window: u64) -> Self {
-            let mut writer = Stream::client(1, StreamConfig { window, ..StreamConfig::default() });
-            let mut reader = Stream::server(2, &writer.settings(true), StreamConfig::default());
-            writer.connect(&reader.settings(true));
-            reader.note_window(&writer.window_frame().unwrap());
-            Self { writer, reader, reports: 0 }
-        }
-
-        fn report(&mut self, report: Option<StreamFrameMeta>) {
-            self.reports += report.iter().map(|report| self.writer.handle_frame(report, Bytes::new()).unwrap()).count();
-        }
-
-        /// Returns false if the window is full.
-        fn write(&mut self, len: usize) -> bool {
-            let Ok(frames) = self.writer.write(vec![7; len].into()) else { return false };
-            for (meta, data) in frames {
-                self.reader.handle_frame(&meta, data.into_bytes()).unwrap();
-            }
-            let report = self.reader.poll_postponed_feedback();
-            self.report(report);
-            true
-        }
-
-        fn exchange(&mut self, len: usize) {
-            assert!(self.write(len), "the writer waits for a reader that has caught up");
-            self.reader.consume(len);
-            let report = self.reader.poll_feedback();
-            self.report(report);
-        }
-    }
-
-    #[test]
-    fn a_reader_that_has_caught_up_never_holds_back_a_writer() {
-        let mut random = fastrand::Rng::with_seed(1);
-        for window in (1..=130).chain([1023, 4096, 16 << 10]) {
-            let mut pair = Pair::new(window);
-            for _ in 0..20 {
-                (0..random.usize(1..20)).for_each(|_| pair.exchange(random.usize(..=window as usize / 3 + 2)));
-                // The whole window is there while the application does not read.
-                let len = window.div_ceil(64) as usize;
-                let written = (0..).take_while(|_| pair.write(len)).count();
-                assert_eq!(written, (window as usize).div_ceil(len), "a window of {window}");
-                pair.reader.consume(written * len);
-                let report = pair.reader.poll_feedback();
-                pair.report(report);
-            }
-        }
-    }
-
-    #[test]
-    fn an_interactive_stream_reports_twice_for_each_window() {
-        let mut pair = Pair::new(16 << 10);
-        (0..1024).for_each(|_| pair.exchange(64));
-        assert!((8..=9).contains(&pair.reports), "{}", pair.reports);
-    }
-
-    #[test]
-    fn an_invalid_window_brings_a_report_for_each_message() {
-        for consumed_size in [None, Some(-1), Some(0)] {
-            let mut pair = Pair::new(1);
-            pair.reader.note_window(&StreamFrameMeta { consumed_size, ..StreamFrameMeta::new(WINDOW, 2, None) });
-            (0..10).for_each(|_| pair.exchange(1));
-            assert_eq!(pair.reports, 10);
-        }
     }
 }

@@ -1,0 +1,55 @@
+//! The limits of a stream.
+
+/// Limits of a stream, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamConfig {
+    /// How much this side may write before the peer consumes it. The last message may exceed the limit. 0 means no
+    /// limit. Default: 2 MiB, like brpc. With a limit, a reader that is ucrpc's also keeps this side from being more than
+    /// 65,536 messages ahead, however short they are.
+    pub window: u64,
+    /// After how many consumed bytes a reader reports to the writer. Default: 256 KiB.
+    pub feedback_step: u64,
+    /// The longest message that this side accepts or writes. Default: 16 MiB.
+    pub max_message: usize,
+    /// How much the peer may send before the application consumes it. Beyond that the stream is reset, because the peer
+    /// ignores its window or has a larger one. Default: 20 MiB, enough for brpc's window and its longest message. With a
+    /// larger [`Self::max_message`], the default is 4 MiB more than that.
+    pub max_unconsumed: u64,
+    /// The most data in one frame. Longer messages are sent in several frames, so that other calls on the connection
+    /// get their turn. Default: 1 MiB.
+    pub max_segment: usize,
+    /// If it is not 0, this side announces it, and `window` grows to it as far as the peer has announced as much.
+    pub(crate) wide_window: u64,
+}
+
+/// What a peer may send ahead of its longest message: twice brpc's window.
+pub(super) const AHEAD: u64 = 4 << 20;
+
+impl StreamConfig {
+    /// Allows messages of up to `bytes`, if that is more than the default.
+    pub(crate) fn allow_messages(&mut self, bytes: usize) {
+        self.max_message = bytes.max(Self::default().max_message);
+    }
+
+    /// Sets the window of generated streams. It exceeds the default only towards a peer that has announced as much, because any
+    /// other would reset the stream at its `max_unconsumed`.
+    pub(crate) fn offer_window(&mut self, bytes: u64) {
+        let usual = Self::default().window;
+        self.window = bytes.clamp(1, usual);
+        self.wide_window = if bytes > usual { bytes } else { 0 };
+    }
+}
+
+impl Default for StreamConfig {
+    fn default() -> Self {
+        Self {
+            window: 2 << 20,
+            feedback_step: 256 << 10,
+            max_message: 16 << 20,
+            max_unconsumed: (16 << 20) + AHEAD,
+            max_segment: 1 << 20,
+            wide_window: 0,
+        }
+    }
+}
