@@ -52,10 +52,9 @@ build)
     "$bin/ruff" check .
     "$bin/ruff" format --check .
     rm -rf "$out/dist"
-    export RUSTFLAGS='-D warnings'
     install_released ca6cbf57
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
-    export RUSTC_WORKSPACE_WRAPPER=clippy-driver
+    export RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-clippy.sh"
     "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     # With the features of the whole workspace, the peers need no crate that the wheel has not built.
@@ -73,7 +72,7 @@ api)
     ;;
 test)
     if [ -n "${UCRPC_LONG:-}" ]; then
-        RUSTFLAGS='-D warnings' install_released 768573b6
+        install_released 768573b6
     fi
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
