@@ -11,22 +11,30 @@ if [ -n "${UCRPC_RDMA_SHORT:-}" ] && [ "$(ulimit -l)" = unlimited ]; then
     exec setpriv --bounding-set=-ipc_lock bash "$0" "$@"
 fi
 bad=0
-counter() { cat "/sys/class/infiniband/$1/ports/1/hw_counters/$2" 2>/dev/null || echo 0; }
 # What the links under the devices have sent. It stays when a device is made anew, and nothing but RDMA goes over them.
 carried() { local sum=0 d; for d in eth0 eth1; do sum=$((sum + $(cat /sys/class/net/$d/statistics/tx_packets))); done; echo $sum; }
-total() { local sum=0 d; for d in rxe0 rxe1; do sum=$((sum + $(counter $d "$1"))); done; echo $sum; }
+
+# Adds a counter of all devices, times FACTOR, to a variable. It starts no process, which is slow under emulation.
+add_counter() { # VARIABLE COUNTER FACTOR
+    local file value
+    for file in /sys/class/infiniband/rxe[01]/ports/1/hw_counters/"$2"; do
+        read -r value 2>/dev/null <"$file" || value=0
+        printf -v "$1" %d $((${!1} + $3 * value))
+    done
+}
 
 suite() { # NAME PROGRAM ARGUMENT...
-    local name="$1${UCRPC_UCX_LIBRARY:+ with $UCRPC_UCX_LIBRARY}" sent sends before=$SECONDS status
+    local name="$1${UCRPC_UCX_LIBRARY:+ with $UCRPC_UCX_LIBRARY}" sent=0 sends=0 before=$SECONDS result=ok
     shift
-    sent=$(total sent_pkts) sends=$(total rdma_sends)
-    "$@"
-    status=$?
-    echo "rdma: $name: $([ $status = 0 ] && echo ok || echo FAILED) in $((SECONDS - before)) s;" \
-        "the devices sent $(($(total sent_pkts) - sent)) packets for $(($(total rdma_sends) - sends)) sends"
-    [ $status = 0 ] || bad=1
+    add_counter sent sent_pkts -1
+    add_counter sends rdma_sends -1
+    "$@" || result=FAILED bad=1
+    add_counter sent sent_pkts 1
+    add_counter sends rdma_sends 1
+
+    echo "rdma: $name: $result in $((SECONDS - before)) s; the devices sent $sent packets for $sends sends"
     # A suite that passes without the device has tested something else.
-    if [ "$(total sent_pkts)" -le "$sent" ]; then echo "rdma: $name: FAILED: no packet went over RDMA"; bad=1; fi
+    if [ "$sent" -le 0 ]; then echo "rdma: $name: FAILED: no packet went over RDMA"; bad=1; fi
 }
 
 # Bursts between two sleeping workers, with each ritual of falling asleep. The one that we use loses no wake-up.
@@ -68,8 +76,8 @@ short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_ar
 # CI leaves UD to the suites `close` and `packets`, and most cases to the simulated card.
 also_ud=yes
 if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then
-    part='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send an_abort_ends_every_frame_once'
-    rpc_part='messages_of_every_size_arrive dropping_a_call_drops_its_handler'
+    part='large_bodies_go_by_rdma_read an_abort_ends_every_frame_once'
+    rpc_part=messages_of_every_size_arrive
     also_ud=''
 fi
 
@@ -93,7 +101,7 @@ cases() { # PROGRAM BACKEND CASE...
 # Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
 # so they run one at a time.
 registration() {
-    local case all status=0 short='two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy'
+    local case all status=0 short=two_regions_exchange_attachments_without_a_copy
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do
@@ -179,12 +187,12 @@ run_suite() {
                 echo "rdma: $what: the checks fail, as they must: $(grep -m1 -oE 'ucx not available.*|unreachable.*|panicked.*' /run/red.log | cut -c1-150)"
             fi
         }
-        red 'wrong GID' env UCX_IB_GID_INDEX=9 "$folder/contract" --exact ucx-rc/frames_come_back_unchanged
+        red 'wrong GID' env UCX_IB_GID_INDEX=9 "$folder/contract" --exact ucx-rc/small_bodies_go_by_send
         rdma link delete rxe0
-        red 'no device, rc' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged
-        red 'no device, ud' "$folder/contract" --exact ucx-ud/frames_come_back_unchanged
+        red 'no device, rc' "$folder/contract" --exact ucx-rc/small_bodies_go_by_send
+        red 'no device, ud' "$folder/contract" --exact ucx-ud/small_bodies_go_by_send
         rdma link add rxe0 type rxe netdev eth0
-        suite 'the device is back' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged ;;
+        suite 'the device is back' "$folder/contract" --exact ucx-rc/small_bodies_go_by_send ;;
     nodes | rails) ;; # In two guests: xtask/scripts/rdma-nodes.sh.
     *) echo "rdma: FAILED: no suite $1"; bad=1 ;;
     esac

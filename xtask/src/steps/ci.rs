@@ -1,6 +1,9 @@
 //! The steps that `--ci` adds. With the default steps and the lints, they must stay within 45 minutes on two cores.
 
-use super::step::{FULL_COUNTS, Long, STEP, Step};
+use super::{
+    default::PROGRAMS_UNIT_TESTS,
+    step::{FULL_COUNTS, Long, STEP, Step},
+};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, MDBOOK, NAMESPACES,
     NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VENV,
@@ -15,6 +18,8 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             // This also builds the examples, which a test runs.
             "cargo test --workspace --no-run",
+            PROGRAMS_UNIT_TESTS,
+            "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract -- --test-threads=$((2*$(nproc)))",
             // Most cases wait, so more run than there are cores. The step `msrv` builds the programs outside the workspace.
             "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- \
              --test-threads=$((2*$(nproc))) --skip=the_programs_",

@@ -3,19 +3,21 @@
 use super::step::{Long, STEP, Step};
 use crate::{card, need::ANY_UCX};
 
+/// In CI, the step `suites` runs these.
+pub(super) const PROGRAMS_UNIT_TESTS: &str = "cargo test --workspace --bin ucrpc --bin xtask --no-fail-fast";
+
 pub(super) const STEPS: &[Step] = &[
     Step {
         name: "build",
-        about: "the libraries, the tool and the tests of this tier build",
-        lines: &[
-            "cargo test --workspace --lib --bin ucrpc --bin xtask --test contract --test rpc --test manual --no-run",
-        ],
+        about: "the libraries and the tests of this tier build",
+        lines: &["cargo test --workspace --lib --test contract --test rpc --test manual --no-run"],
         ..STEP
     },
     Step {
         name: "unit",
-        about: "the unit tests",
-        lines: &["cargo test --workspace --lib --bin ucrpc --bin xtask --no-fail-fast -- --skip=ucx::"],
+        about: "the unit tests of the libraries",
+        lines: &["cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
+        long_adds: &[PROGRAMS_UNIT_TESTS],
         ..STEP
     },
     Step {
@@ -34,13 +36,13 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "ucx",
-        about: "the unit tests of UCX, and both suites over its shared-memory lane",
+        about: "the unit tests of UCX, and the RPC suite over its shared-memory lane; in the long form, also the contract",
         needs: &[ANY_UCX],
         lines: &[
             "cargo test --workspace --lib --no-fail-fast -- ucx::",
-            "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract --test rpc --no-fail-fast -- \
-             --test-threads=$((2*$(nproc)))",
+            "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
+        long_adds: &["UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract"],
         ..STEP
     },
     Step {
