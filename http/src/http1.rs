@@ -1,4 +1,4 @@
-//! An HTTP/1 connection. It lives on the background dispatcher.
+//! An HTTP/1 connection. It lives on the background dispatcher, whose low priority keeps slow or hostile clients from delaying calls.
 
 #[cfg(feature = "json")]
 mod call;

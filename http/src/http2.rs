@@ -1,4 +1,7 @@
 //! HTTP/2 with the crate h2.
+//!
+//! Without hyper, one task on a server's dispatcher runs all calls of a connection, and sees at once when a stream is reset. Small
+//! messages of a stream share HTTP/2 frames, because a frame for each would cost far more CPU time.
 
 mod framer;
 mod inflow;

@@ -1,4 +1,8 @@
 //! The pages, and who may see them.
+//!
+//! By default, status pages are only for clients on the same host. A browser on that host may run somebody else's page, so the name in
+//! the `Host` header must be local as well. The page about UCX never loads UCX, because loading it changes the environment of a running
+//! process.
 
 mod connections;
 mod servers;

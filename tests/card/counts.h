@@ -5,21 +5,24 @@
 
 #include "common.h"
 
-// docs/rdma-tests.md says what each one means.
+// Those of a port are in /sys/class/infiniband/sim0/ports/1/hw_counters.
 enum count {
-    PACKETS,
-    SENDS,
-    INLINE_SENDS,
-    READS,
-    READ_BYTES,
-    WRITTEN_BYTES,
-    REGISTRATIONS,
-    PINNED_BYTES,
-    QUEUE_PAIRS,
-    EVENTS,
-    DEAD_KEYS,
-    // A port does not have these.
+    PACKETS,       // The packets of 4 KiB that all sends, reads and writes would take.
+    SENDS,         // Posted sends.
+    INLINE_SENDS,  // Those of them whose data was in the post itself.
+    READS,         // RDMA reads that this side has posted.
+    READ_BYTES,    // Their bytes.
+    WRITTEN_BYTES, // The bytes of the RDMA writes that this side has posted.
+    REGISTRATIONS, // Registrations so far.
+    PINNED_BYTES,  // What is registered now.
+    QUEUE_PAIRS,   // Those that exist now.
+    EVENTS,        // Completion events that were taken.
+    DEAD_KEYS,     // Accesses with a key whose registration has ended, or does not cover the bytes.
+
+    // A port does not have the next two. This one counts the bytes of the value 0xc5 that memcpy and memmove have copied.
     COPIED_BYTES,
+    // The longest chain of one-way trips over RC that has led to this process. It is a Lamport clock, and so an upper bound.
+    // It is exact for one call at a time, unless the call has transfers that overlap.
     TRIPS,
     COUNT_KINDS
 };

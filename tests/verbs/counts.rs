@@ -1,4 +1,4 @@
-//! Reads what the card has counted for a process. `docs/rdma-tests.md` says what each count means.
+//! Reads what the card has counted for a process. `tests/card/counts.h` says what each count means.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A stream over a TCP socket.
+//! A stream over a TCP socket. The application gets the socket, because a dispatcher in between would cost two wake-ups for each message.
 
 use std::{
     io::{self, ErrorKind::WouldBlock, IoSlice, IoSliceMut},

@@ -2,6 +2,8 @@
 //!
 //! It is no runtime of tokio, because handlers use the application's runtime from here. `block_in_place` would then move a worker
 //! of ours to a blocking thread of that runtime, which could never shut down.
+//!
+//! Each server has its own pool. Otherwise blocked handlers could keep another server of the process from answering their nested calls.
 
 mod lanes;
 mod queue;

@@ -2,6 +2,8 @@
 //! sleep would add a wake-up to it on both sides.
 //!
 //! Each byte counts once, so a transfer that its peer never fetches extends only one wait.
+//!
+//! A transfer that would outlast the longest extension gets none, because spinning through it costs much CPU time and gains little.
 
 use std::time::Duration;
 

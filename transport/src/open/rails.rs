@@ -14,6 +14,8 @@
 //! Only the client decides. When the server says Failed, or answers Pings but no probe, the client sends a Response for another path. Or it
 //! sends a Fallback, at any time, and the server answers with an Accept over TCP. So all attempts use one socket and one dispatcher, and
 //! the server's application sees one connection.
+//!
+//! The choice is the client's because only it remembers failures. It tries one path at a time, because each needs a worker on both sides.
 
 mod client;
 mod event;

@@ -4,6 +4,8 @@
 //! answer neither calls nor probes meanwhile. So each proof needs a place, and clients wait for one in the order of their arrival.
 //!
 //! A place expires soon, and its proof goes on without it. Such a proof waits for a slow client or a broken path, and makes no work.
+//!
+//! Clients wait instead of being refused, because only channels would come back. A refused byte stream would stay on TCP.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,6 @@
 //! Which replica has the most recent log. Of any two, that one has every answered write, so it is the one to salvage.
+//!
+//! Logs compare by the term, then the leader, then the number of their last entry.
 
 use crate::cluster::Found;
 use crate::types::LogId;

@@ -1,4 +1,4 @@
-//! `verify`: compares the replicas of a volume while it is in use.
+//! `verify`: compares the replicas of a volume while it is in use. It names up to 16 damaged blocks in each range.
 //!
 //! A replica that got its image by a transfer may have copied a difference that no hash shows. So `verify` advises against a replica
 //! only if the other two agree and neither is such a copy. `replace` compares in the same way first, unless it has `--from`.

@@ -2,6 +2,8 @@
 //!
 //! Only the replica's own writes show whether a disk works again: a full thin pool still takes the probe's overwrites. Each attempt
 //! empties the replica's cache and replays its log, so the attempts become rarer while they fail.
+//!
+//! An attempt needs a probe that has succeeded, and after `ENOSPC` also room in the file system. The pause doubles from 1 s to 16 s.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

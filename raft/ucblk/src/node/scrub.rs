@@ -1,5 +1,7 @@
 //! A node's background work on images: it repairs known damage, makes the hashes that are missing, records how far transfers have
 //! reached, and reads all data slowly from the disk.
+//!
+//! The scrub reads at a fiftieth of `--transfer-rate`. It begins 10 s after a node's start, and rests for a day between two passes.
 
 use std::collections::BTreeSet;
 use std::io;

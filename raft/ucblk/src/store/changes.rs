@@ -1,4 +1,7 @@
 //! Remembers which entry has last changed each part of an image, so that a transfer compares only what its receiver has missed.
+//!
+//! A part is a MiB, or a 262,144th of a volume above 256 GiB. A replica forgets all this when it restarts or receives a transfer, and
+//! when the volume is resized.
 
 use super::image::PIECE;
 use crate::machine::Effect;

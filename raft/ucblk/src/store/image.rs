@@ -3,6 +3,11 @@
 //! A block is good or damaged, be it unreadable or different from its checksum. `Image::examine` reads the disk for all users.
 //!
 //! A checkpoint syncs both files, and an entry changes both, so the replay of the log makes them agree after a crash.
+//!
+//! ext4 can fail reads of a hole whose first write-back has failed, until it is written again. So the replay tries to write its part of
+//! an unreadable block before it counts that as damaged.
+//!
+//! `verify` and the scrub read with `O_DIRECT`. If a file system refuses that, they ask it to drop the cached pages first.
 
 mod extents;
 

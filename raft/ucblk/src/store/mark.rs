@@ -3,6 +3,10 @@
 //!
 //! It has an offset in 8 bytes and their CRC32C in 4, both little-endian. Offsets count all bytes that the log has ever had, as the names
 //! of its files do. The mark may be behind the log, for example after a release that does not know it has run, but never ahead.
+//!
+//! A replica makes the file if it is missing. It is written before each answer, and synced with each new file of the log. So a lost
+//! file of the log is always noticed. A shortened one is noticed too, unless it lacks only records of the last half minute before a
+//! power cut.
 
 use std::io;
 use std::os::unix::fs::FileExt;

@@ -3,6 +3,10 @@
 //! The newest records may be only in the page cache: their process was killed, their sync has failed, or the device has dropped a part of
 //! a write without an error, as a loop device on a full file system can. They are written again. Merely dropping them would leave a log
 //! that is damaged, or torn so that its replica needs both others to recover.
+//!
+//! That covers the files with the last 32 MiB of the log, at each opening and at an orderly stop. A full file stays cached for it until
+//! the next one is full. A write that the device has dropped is thus mended if the device then fails another, as one that stays full
+//! does. Otherwise it may fail the replica at its next start.
 
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;

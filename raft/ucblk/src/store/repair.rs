@@ -3,6 +3,14 @@
 //! A copy is from a replica that had applied at least as much, so it may be newer. A block is taken from it if it matches the hash
 //! here. Without a hash, it is taken only if this replica has caught up with the copy, and no entry has changed the block meanwhile.
 //! So a repair never moves a block forward or back, and entries need not wait for it.
+//!
+//! If an intact replica has the same data as this one, the hash is corrected instead. A damaged block loses its hash if a part of it is
+//! written. Its repair then needs a quorum whose intact copies agree.
+//!
+//! A block is in doubt at the receiver of a transfer if it was damaged at the sender. A match with the sender's hash proves little
+//! then: the receiver may have missed a write whose hash the sender's disk has lost. So the sender takes that copy only in place of an
+//! unreadable block. `replace --from` the receiver ends the doubt for each block that matches the sender's hash and is not all zeroes.
+//! That holds until the receiver restarts or gets another transfer, and the command may be repeated.
 
 use std::collections::HashMap;
 use std::io;

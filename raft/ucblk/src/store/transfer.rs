@@ -3,6 +3,10 @@
 //! The first piece has the form of the file `state`. If it names a revision, the others are patches for the receiver's own image.
 //! Otherwise they are a whole image, which the receiver writes next to its own: one of the two is a node of 89063b0, or the receiver's
 //! file is unusable.
+//!
+//! To compare their images, both nodes read at up to four times `--transfer-rate`. After an interruption they compare again, so nothing
+//! that has arrived is sent twice. If the receiver has run out of room, the next attempt sends the holes first. A node receives one
+//! image at a time, and the others wait for their turn.
 
 use std::fs::File;
 use std::io;

@@ -7,6 +7,9 @@
 //! while they are a minority, because a failing majority would set the median with which all are compared. A refusal
 //! raises the estimate too. A server that refuses at once has no calls in flight, so it would otherwise attract calls
 //! until the retry budget is empty.
+//!
+//! The rule has no slow start and no load reports, which do not improve on it in `tests/simulation`. A change must meet the thresholds
+//! there.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

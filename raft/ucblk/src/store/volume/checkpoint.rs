@@ -1,4 +1,8 @@
 //! Checkpoints: a sync of the image, and then a new file `state`.
+//!
+//! A crash may separate a block from its hash. So the replay after a crash gives a block that an entry changes in part a new hash,
+//! without checking the rest. An orderly stop makes a checkpoint and records the end of the log in it, and the replay after that checks
+//! every block.
 
 use std::io;
 use std::sync::Arc;
