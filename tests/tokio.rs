@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures_util::StreamExt;
+use testkit::wait::eventually;
 use tokio::{runtime, sync::Notify, task::LocalSet};
 use ucrpc::transport::{
     Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame, ListenConfig, Listener,
@@ -242,9 +243,7 @@ fn other_threads_wake_a_dispatcher_in_tokio() {
                 std::thread::spawn(move || {
                     // Before that, the other thread may find the dispatcher between two turns, when it need not be
                     // woken.
-                    while dispatcher.stats().sleeps == 0 {
-                        std::thread::yield_now();
-                    }
+                    eventually("the dispatcher sleeps", || dispatcher.stats().sleeps > 0);
                     let mut connection = dispatcher.connect(&address, ConnectionConfig::default()).blocking().unwrap();
                     for i in 0..200_u32 {
                         connection.try_send(i.to_le_bytes().to_vec()).unwrap();

@@ -15,7 +15,7 @@ use std::{
 use testkit::{
     ports,
     process::Process,
-    wait::{Wait, holds},
+    wait::{Wait, eventually, holds},
 };
 use ucrpc_http::Http;
 use ucrpc_rpc::{Channel, Server, call::MethodName, client::RawCaller, wire::Limits};
@@ -373,9 +373,7 @@ fn a_blocked_dispatcher_is_not_alive() {
     std::thread::scope(|scope| {
         let blocking = lock.lock().unwrap();
         scope.spawn(|| say(&channel, "blocked").unwrap());
-        while server.stats().running == 0 {
-            std::thread::yield_now();
-        }
+        eventually("the handler runs", || server.stats().running > 0);
         asks("/health");
         answered(&mut reader).unwrap();
         asks("/livez");

@@ -405,11 +405,9 @@ fn cycles() {
     let bed = on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default());
     let settle = || {
-        let deadline = Instant::now() + Duration::from_secs(10);
-        while bed.server.stats().ucx_endpoints + bed.client.stats().ucx_endpoints > 0 {
-            assert!(Instant::now() < deadline);
-            std::thread::sleep(Duration::from_micros(200));
-        }
+        wait::eventually("the endpoints close", || {
+            bed.server.stats().ucx_endpoints + bed.client.stats().ucx_endpoints == 0
+        });
         open_fds()
     };
     let mut after_some = 0;

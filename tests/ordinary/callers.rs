@@ -17,7 +17,10 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::join_all};
-use testkit::{scale::scaled, wait::until};
+use testkit::{
+    scale::scaled,
+    wait::{Wait, holds, until},
+};
 use tokio::{runtime::Builder, sync::oneshot};
 use ucrpc::{
     CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, Streaming, raw::Place,
@@ -80,11 +83,12 @@ fn serve(over: &Over) -> Server {
 
 async fn connect(over: &Over, channel: ChannelBuilder) -> EchoClient {
     let channel = if over.name == VERBS.name { channel.transport(patient()) } else { channel };
-    let (client, begun) = (EchoClient::new(channel.timeout(LONG).connect().await.unwrap()), Instant::now());
-    while client.echo(request(0)).await.unwrap().stats().transport != over.transport {
-        assert!(begun.elapsed() < LONG, "{:?}", client.caller().health());
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let client = EchoClient::new(channel.timeout(LONG).connect().await.unwrap());
+    let has_moved = async || {
+        let transport = client.echo(request(0)).await.unwrap().stats().transport;
+        holds(transport == over.transport, || client.caller().health())
+    };
+    Wait::up_to(LONG).every(Duration::from_millis(5)).asking("calls use the transport", has_moved).await;
     client
 }
 

@@ -6,7 +6,7 @@ use crate::{
     Outcome, needs,
     negotiation::{NO_UCX, check_fallback},
     netns::{Host, Net},
-    process::{Env, Line, Peer, SHARED_MEMORY},
+    process::{Env, Line, Peer, SHARED_MEMORY, soon},
 };
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -336,10 +336,7 @@ fn no_descriptors() -> Outcome {
         client.say(&format!("connect {address} mode=ping connect_timeout_ms=20000"));
     }
     client.expect("connected");
-    let deadline = std::time::Instant::now() + *crate::process::SOON;
-    while server.stat("accept_pauses") == 0 {
-        assert!(std::time::Instant::now() < deadline, "the server never ran out of descriptors");
-    }
+    soon().blocking("the server runs out of descriptors", || server.stat("accept_pauses") > 0);
     // It waits between two attempts to accept.
     let (start, pauses) = (std::time::Instant::now(), server.stat("accept_pauses"));
     std::thread::sleep(std::time::Duration::from_millis(500));

@@ -13,7 +13,7 @@ use crate::{
     Outcome,
     containers::{self, IPC, PID},
     far,
-    process::{Env, Line, Peer, now_us},
+    process::{Env, Line, Peer, now_us, soon},
     suite,
 };
 
@@ -450,11 +450,7 @@ fn removed_in_use(backend: &Verbs) -> Outcome {
     server.expect_of("ended", &other);
     client.check_balance_within(20_000);
     client.quit();
-    let deadline = std::time::Instant::now() + Duration::from_secs(30);
-    while removal.try_wait().expect("a child").is_none() {
-        assert!(std::time::Instant::now() < deadline, "nobody has the device open, and it is still there");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    soon().blocking("the unused device goes", || removal.try_wait().expect("a child"));
     server.check_balance_within(20_000);
     server.quit();
     // Then try without a device, and with it again.
@@ -464,12 +460,10 @@ fn removed_in_use(backend: &Verbs) -> Outcome {
 
 /// Creates the device again when the old one has disappeared.
 fn add_device(device: &str, interface: &str) {
-    let deadline = std::time::Instant::now() + Duration::from_secs(10);
     let words = ["link", "add", device, "type", "rxe", "netdev", interface];
-    while !Command::new("rdma").args(words).output().expect("these tests run in a guest").status.success() {
-        assert!(std::time::Instant::now() < deadline, "{device} cannot be made again");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    soon().blocking(&format!("{device} is added"), || {
+        Command::new("rdma").args(words).output().expect("these tests run in a guest").status.success()
+    });
 }
 
 /// Runs a function when it is dropped.

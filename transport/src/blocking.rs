@@ -143,17 +143,13 @@ mod tests {
     use std::{
         sync::{Barrier, mpsc},
         thread,
-        time::{Duration, Instant},
     };
 
     use super::*;
+    use crate::testkit::wait::eventually;
 
     fn await_end_of_threads(shared: &Shared) {
-        let began = Instant::now();
-        while shared.state.lock().threads > 0 {
-            assert!(began.elapsed() < Duration::from_secs(20), "a thread does not end");
-            thread::sleep(Duration::from_millis(1));
-        }
+        eventually("the threads end", || shared.state.lock().threads == 0);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::{
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::{Value, json};
 use sha2::Sha256;
+use testkit::wait::Wait;
 use ucrpc::{CallContext, Channel, Code, Status};
 
 use self::generated::{
@@ -147,10 +148,8 @@ async fn a_run_lasts_only_while_its_coordinator_renews_it() {
     }
     assert!(has_probe(&agent));
 
-    while holder.begin(1, 1).await == Err(Code::EEXIST) {
-        assert!(started.elapsed() < 10 * lease, "the agent stays reserved");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+    let wait = Wait::up_to(9 * lease).every(Duration::from_millis(500));
+    wait.asking("the reservation ends", async || holder.begin(1, 1).await != Err(Code::EEXIST)).await;
     assert!(!has_probe(&agent));
 }
 

@@ -5,10 +5,13 @@ mod files;
 use std::{
     io::Write,
     process::{Command, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use testkit::certs::{self, Authority};
+use testkit::{
+    certs::{self, Authority},
+    wait::Wait,
+};
 use ucrpc_http::Http;
 use ucrpc_rpc::Server;
 use ucrpc_transport::Tls;
@@ -49,6 +52,10 @@ impl TlsServer {
         let (ok, said) = self.run(&format!("{CURL} --cert good.crt --key good.key {rest}"), "");
         assert!(ok, "{said}");
         said
+    }
+
+    fn wait_for_metric(&self, line: &str) {
+        Wait::up_to(Duration::from_secs(60)).blocking(line, || self.curl("https://SERVER/metrics").contains(line));
     }
 
     fn s_client(&self, options: &str) -> (bool, String) {
@@ -93,10 +100,7 @@ fn curl_and_openssl_are_served_over_tls() {
         assert!(metrics.contains(&format!("# TYPE {name} ")), "{name}");
     }
     std::fs::copy(bed.folder.path().join("expired.crt"), bed.folder.path().join("server.crt")).unwrap();
-    let begun = Instant::now();
-    while !bed.curl("https://SERVER/metrics").contains("\nucrpc_tls_renewal_failing 1\n") {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the failed renewal is not shown");
-    }
+    bed.wait_for_metric("\nucrpc_tls_renewal_failing 1\n");
     let status = bed.curl("https://SERVER/status");
     assert!(status.contains("\ntrouble: the certificate was not renewed: "), "{status}");
 }
@@ -114,8 +118,5 @@ fn curl_and_openssl_hear_why_tls_refuses_them() {
             assert!(!ok && said.contains(alert), "{alert}: {said}");
         }
     }
-    let begun = Instant::now();
-    while !bed.curl("https://SERVER/metrics").contains("{result=\"failed\"} 6\n") {
-        assert!(begun.elapsed() < Duration::from_secs(60), "not all were counted");
-    }
+    bed.wait_for_metric("{result=\"failed\"} 6\n");
 }

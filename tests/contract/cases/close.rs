@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::wait::eventually;
 use ucrpc_transport::{ConnectionConfig, ErrorKind, Frame, SendError, Sent};
 
 use super::Case;
@@ -216,9 +217,7 @@ fn abort_with_data_in_flight(bed: &Bed) {
 fn after_the_end(bed: &Bed) {
     let (mut client, mut server) = bed.pair(&ConnectionConfig::default());
     server.try_send(&b"unread"[..]).unwrap();
-    while client.stats().frames_received == 0 {
-        thread::yield_now();
-    }
+    eventually("the frame arrives", || client.stats().frames_received > 0);
     block_on(server.close()).unwrap();
     let end = block_on(client.closed());
     assert_eq!(end.kind(), ErrorKind::PeerClosed);

@@ -90,7 +90,7 @@ fn many_at_once(bed: &Bed) {
     // Only the first count includes the listener's descriptor.
     let expected = Holdings { descriptors: before.descriptors - usize::from(bed.backend.has_socket()), ..before };
     let after = settle(expected);
-    assert!(after.descriptors <= expected.descriptors && after.threads == before.threads, "{after:?} after {before:?}");
+    assert_eq!(after.threads, before.threads);
 }
 
 fn raise_descriptor_limit() {
@@ -101,14 +101,10 @@ fn raise_descriptor_limit() {
 
 /// Threads and descriptors disappear a moment after the counters reach zero.
 fn settle(target: Holdings) -> Holdings {
-    for _ in 0..2000 {
+    eventually(&format!("no more threads and descriptors than {target:?}"), || {
         let now = Holdings::now();
-        if now.threads <= target.threads && now.descriptors <= target.descriptors {
-            return now;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    Holdings::now()
+        if now.threads <= target.threads && now.descriptors <= target.descriptors { Ok(now) } else { Err(now) }
+    })
 }
 
 /// How much resident memory may grow per cycle because of the allocator and UCX, bytes.
@@ -163,8 +159,6 @@ fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listen
     let pairs = queue_pairs(bed).saturating_sub(pairs_before);
     assert!(pairs <= 2 * u64::from(count), "{pairs} queue pairs more after {count} cycles");
     let after = settle(before);
-    let none_more = after.descriptors <= before.descriptors && after.threads <= before.threads;
-    assert!(none_more, "{after:?} after {count} cycles, {before:?} before");
     let grown = after.rss.saturating_sub(before.rss);
     let allowed = (8 << 20) + u64::from(count) * RSS_PER_CYCLE + pairs * RSS_PER_QUEUE_PAIR;
     assert!(grown <= allowed, "{grown} bytes of memory more after {count} cycles, {allowed} allowed");

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::wait::eventually;
 use ucrpc_transport::{
     Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ErrorKind, ListenConfig, LocalDispatcher,
     Placement, WaitPolicy, spawn_local,
@@ -291,9 +292,7 @@ fn others_go_on(bed: &Bed) {
             thread::yield_now();
         }
     });
-    while !release.load(Ordering::SeqCst) {
-        thread::yield_now();
-    }
+    eventually("the other dispatcher is blocked", || release.load(Ordering::SeqCst));
     ping_pong(&mut client, &mut server, 50);
     hold.store(false, Ordering::SeqCst);
     testkit::bed::finish(&other);

@@ -58,7 +58,8 @@ impl Wait {
         }
     }
 
-    /// Like [`Self::until`], for a check that awaits something, such as a call.
+    /// Like [`Self::until`], for a check that awaits something, such as a call. The compiler often cannot prove that this
+    /// future is `Send`, which is why `until` does not use it.
     pub async fn asking<C: Check>(self, what: &str, mut check: impl AsyncFnMut() -> C) -> C::Value {
         let began = Instant::now();
         loop {

@@ -11,6 +11,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use testkit::wait::Wait;
 use tokio::{
     runtime::{Builder, Runtime},
     task::{LocalSet, block_in_place, spawn_blocking, spawn_local},
@@ -137,11 +138,8 @@ pub(super) async fn a_leader_that_blocks_its_worker_loses_no_wake_up(over: &'sta
                 poll_all();
             }
 
-            let begun = Instant::now();
-            while !waiting.iter().all(|(_, woken)| woken.0.load(Relaxed)) {
-                assert!(begun.elapsed() < LONG / 2, "a wake-up waits for this worker");
-                thread::sleep(Duration::from_micros(500));
-            }
+            let are_woken = || waiting.iter().all(|(_, woken)| woken.0.load(Relaxed));
+            Wait::up_to(LONG / 2).blocking("no wake-up waits for this worker", are_woken);
         }
     };
 

@@ -164,7 +164,6 @@ pub async fn a_cluster_avoids_a_stopped_server(over: &'static Over) {
         late += usize::from(call.await.unwrap().payload == "stoppable");
     }
     assert!(late >= 15, "{late}");
-    while clients[0].1.echo(request("")).await.unwrap().payload != "stoppable" {
-        sleep(Duration::from_millis(10)).await;
-    }
+    let answers = async || clients[0].1.echo(request("")).await.unwrap().payload == "stoppable";
+    PATIENTLY.asking("the resumed server gets calls", answers).await;
 }

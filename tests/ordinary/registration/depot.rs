@@ -3,7 +3,7 @@
 use std::{
     ops::Deref,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use futures_util::FutureExt;
@@ -211,11 +211,10 @@ impl Depot {
         let channel = channel.max_message(MAX_MESSAGE).timeout(5 * PATIENCE).connect().await.expect("a connection");
         channel.connected().await.expect("a connection");
         assert_eq!(channel.transports(), [over.transport]);
-        let (depot, deadline) =
-            (Self { stub: EchoClient::new(channel), on, address, process }, Instant::now() + PATIENCE);
-        while over.name == VERBS.name && size > 0 && depot.numbers("registered").await == [0] {
-            assert!(Instant::now() < deadline, "the server's region is not registered");
-            tokio::time::sleep(Duration::from_millis(20)).await;
+        let depot = Self { stub: EchoClient::new(channel), on, address, process };
+        if over.name == VERBS.name && size > 0 {
+            let is_registered = async || depot.numbers("registered").await != [0];
+            PATIENTLY.every(Duration::from_millis(20)).asking("the server registers its region", is_registered).await;
         }
         depot
     }

@@ -26,7 +26,7 @@ use ucrpc::transport::proto::{
 use super::WitnessedPeer;
 use crate::{
     Outcome,
-    process::{Env, KEY, Peer, SHARED_MEMORY, TRUST},
+    process::{Env, KEY, Peer, SHARED_MEMORY, TRUST, soon},
 };
 
 /// As users run it; and with the right key and a UCX to talk to.
@@ -184,9 +184,9 @@ fn server(env: Env<'static>, sealed: bool) -> Outcome {
         assert!(answers.get(deep).is_some_and(|count| *count > all / 50), "few get beyond the hello: {answers:?}");
     }
     bed.check_witness();
-    while bed.server.stat("connections") > 1 || bed.server.stat("handshakes") > 0 {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    soon().blocking("only the witness is left", || {
+        bed.server.stat("connections") <= 1 && bed.server.stat("handshakes") == 0
+    });
     bed.finish()
 }
 

@@ -24,7 +24,7 @@ use ucrpc::{
 };
 
 use super::{Program, Words, report};
-use crate::process::now_us;
+use crate::process::{now_us, soon};
 
 /// A time limit that is longer than any of these operations.
 const LONG: Duration = Duration::from_secs(60);
@@ -201,9 +201,9 @@ pub(super) fn crowd(words: &Words<'_>) {
                         assert_eq!(response.payload, bytes_of(caller, 9));
                         over.lock().expect("not poisoned").insert(transport_of(&channel));
                     }
-                    while on.stats().connections > 0 {
-                        std::thread::sleep(Duration::from_millis(1));
-                    }
+                    soon()
+                        .every(Duration::from_millis(1))
+                        .blocking("the connections close", || on.stats().connections == 0);
                     on.shutdown();
                 }
             });

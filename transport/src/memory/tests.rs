@@ -14,6 +14,9 @@ use std::{
 use bytes::{Buf, Bytes};
 
 use super::{region::REGION, *};
+use crate::testkit::wait::{Wait, holds};
+
+const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
 
 fn small() -> Pool {
     let classes = vec![SizeClass { size: 4096, keep: 2 }, SizeClass { size: 65536, keep: 1 }];
@@ -170,11 +173,7 @@ fn buffers_of_many_threads_never_overlap_and_all_regions_go_back() {
         }
     });
     // The cache of the second pool is emptied while nobody uses the pool.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while region::usage() != (0, 0) {
-        assert!(Instant::now() < deadline, "{:?} bytes are left", region::usage());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    PATIENTLY.blocking("the memory is returned", || holds(region::usage() == (0, 0), region::usage));
 }
 
 /// A device that may pin two regions.
@@ -360,14 +359,6 @@ fn a_part_shares_its_frame_only_if_it_is_much_of_it() {
     }
 }
 
-fn wait_for(what: &str, is_true: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !is_true() {
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 /// Checks that its device has no registration left when it is dropped.
 struct Owner(Vec<u8>, Device, Arc<AtomicUsize>);
 
@@ -395,11 +386,11 @@ fn an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_
     assert!(!region.is_registered());
     let pool = without_classes(u64::MAX);
     pool.set_registrar(Arc::new(first.clone()));
-    wait_for("the region is registered", || region.is_registered());
+    PATIENTLY.blocking("the region is registered", || region.is_registered());
     drop(region);
     let is_registered = |by: &Device| matches!(adopted::find(&slice, by.clone()), adopted::Found::Registered(_));
     assert!(is_registered(&first) && !is_registered(&second), "a transfer does not wait");
-    wait_for("the second one is registered", || is_registered(&second));
+    PATIENTLY.blocking("the second one is registered", || is_registered(&second));
     (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
     assert!(!unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
     assert_eq!([&first, &second].map(|device| device.registrations.load(SeqCst)), [1, 1]);
@@ -443,7 +434,7 @@ fn adopted_regions_displace_those_of_the_pool_and_a_failure_is_not_repeated_at_o
     if let Some(earlier) = Instant::now().checked_sub(adopted::RETRY) {
         all.adoption.as_ref().unwrap().lock().attempts[0].at = earlier;
     }
-    wait_for("the bytes are registered", || {
+    PATIENTLY.blocking("the bytes are registered", || {
         matches!(adopted::find(&bytes, device.clone()), adopted::Found::Registered(_))
     });
 }
@@ -557,7 +548,8 @@ fn with_the_last_mappings_a_buffer_starts_no_thread_and_a_later_one_does() {
     let _first = pool.get(LARGE, Purpose::Receive).unwrap();
     drop(taken);
     assert_eq!(threads(), before);
-    wait_for("another thread has started", || pool.get(LARGE, Purpose::Receive).is_ok() && threads() > before);
+    PATIENTLY
+        .blocking("another thread has started", || pool.get(LARGE, Purpose::Receive).is_ok() && threads() > before);
 }
 
 #[test]

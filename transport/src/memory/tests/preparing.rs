@@ -58,14 +58,14 @@ fn a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them() {
 
     fill_region();
     for _ in 0..10 {
-        wait_for("a spare region", || region::Region::count_empty() > 0 && prepare::is_idle());
+        PATIENTLY.blocking("a spare region", || region::Region::count_empty() > 0 && prepare::is_idle());
         assert_eq!(fill_region(), [false; 4]);
     }
-    wait_for("the last spare region", prepare::is_idle);
+    PATIENTLY.blocking("the last spare region", prepare::is_idle);
     assert!((14..=15).contains(&pinned.load(SeqCst)), "{pinned:?} regions for 13");
 
     (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
-    wait_for("only the kept data is left", || (pinned.load(SeqCst), region::usage().0) == (0, 13 * REGION));
+    PATIENTLY.blocking("only the kept data is left", || (pinned.load(SeqCst), region::usage().0) == (0, 13 * REGION));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn spare_regions_leave_a_small_budget_to_transfers() {
     let keep = |_| {
         let (buf, _) = receive(&pool);
         assert!(buf.registration().is_some());
-        wait_for("the attempts to add spare regions", prepare::is_idle);
+        PATIENTLY.blocking("the attempts to add spare regions", prepare::is_idle);
         buf.freeze()
     };
     let kept: Vec<_> = (0..40).map(keep).collect();

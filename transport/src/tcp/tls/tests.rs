@@ -1,8 +1,3 @@
-// The test kit depends on this crate, which therefore takes only this file.
-#[path = "../../../../tests/kit/src/certs.rs"]
-#[allow(unreachable_pub, dead_code, reason = "it is a part of a library")]
-mod certs;
-
 use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
@@ -15,11 +10,11 @@ use std::{
 
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
-use self::certs::Authority;
 use crate::{
     ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, Result, Tls,
     connection::Connecting,
     shared::{command::Command, connection},
+    testkit::certs::{self, Authority},
     tls::{Established, Session, Wire},
 };
 

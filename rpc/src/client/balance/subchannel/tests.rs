@@ -1,5 +1,10 @@
 //! The transitions of a subchannel. The servers are bare sockets, which a channel to `unix://` opens without a handshake.
 
+// The test kit depends on this crate, which therefore takes only this file.
+#[path = "../../../../../tests/kit/src/wait.rs"]
+#[allow(unreachable_pub, dead_code, reason = "it is a part of a library")]
+mod wait;
+
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -8,6 +13,7 @@ use std::task::{Context, Wake};
 
 use ucrpc_transport::{Dispatcher, DispatcherConfig};
 
+use self::wait::Wait;
 use super::*;
 use crate::call::{CallOptions, MethodName};
 use crate::client::{ChannelBuilder, ChannelCall, ConnectionType, RawCall, RawCaller};
@@ -57,18 +63,11 @@ impl Woken {
     }
 }
 
-#[track_caller]
-fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !holds() {
-        assert!(start.elapsed() < Duration::from_secs(60), "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
+const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
 
 #[track_caller]
 fn comes_to(subchannel: &Subchannel, state: ServerState) -> SubchannelSnapshot {
-    eventually(&format!("it is {state}"), || subchannel.snapshot().state == state);
+    PATIENTLY.blocking(&format!("it is {state}"), || subchannel.snapshot().state == state);
     subchannel.snapshot()
 }
 
@@ -112,7 +111,7 @@ fn a_subchannel_fails_recovers_loses_its_connection_and_shuts_down() {
     assert!(failed.cause.is_some() && failed.requested.is_none());
     subchannel.connect(&channel.inner, false);
     assert!(subchannel.retry_now());
-    eventually("it has failed again", || subchannel.snapshot().requested.is_none());
+    PATIENTLY.blocking("it has failed again", || subchannel.snapshot().requested.is_none());
     assert_eq!(channel.stats().failed_connects, 2, "only `retry_now` ends the backoff");
     assert_eq!(subchannel.snapshot().since, failed.since);
 
@@ -156,7 +155,7 @@ fn the_end_of_the_dispatcher_shuts_down_a_subchannel_that_backs_off_and_wakes_it
     comes_to(&channel.inner.subchannels.all[0], ServerState::Down);
     let woken = poll_pending(&mut call);
     dispatcher.shutdown();
-    eventually("the call is woken", || woken.is_set());
+    PATIENTLY.blocking("the call is woken", || woken.is_set());
     assert_eq!(channel.block_on(call).unwrap_err().code(), Code::ECLOSE);
 }
 
@@ -185,14 +184,14 @@ fn a_cluster_backs_off_from_a_server_that_closes_each_connection_but_not_after_c
     let (channel, _dispatcher) = build(Channel::builder(good.address()).address(flapping.address()));
     // Each look keeps the discovery task awake.
     let after_connects = |count| {
-        eventually("it has connected", || channel.inner.is_ready() && channel.stats().connects == count);
+        PATIENTLY.blocking("it has connected", || channel.inner.is_ready() && channel.stats().connects == count);
         comes_to(&of_cluster(&channel, &flapping), ServerState::Open);
     };
     for count in [2, 3] {
         after_connects(count);
         drop(listeners[1].accept().unwrap());
     }
-    eventually("calls no longer wait for it", || {
+    PATIENTLY.blocking("calls no longer wait for it", || {
         let snapshot = channel.inner.endpoints.as_ref().unwrap().snapshot_for_call();
         snapshot.whole.listed.iter().any(|server| server.state == ServerState::Idle && !server.is_due)
     });
@@ -221,7 +220,7 @@ fn a_pooled_call_that_waits_for_one_server_does_not_hold_up_calls_to_another() {
     let mut second = start(&parts[1]);
     let woken = poll_pending(&mut second);
     drop(first);
-    eventually("the next call is woken", || woken.is_set());
+    PATIENTLY.blocking("the next call is woken", || woken.is_set());
     poll_pending(&mut second);
     assert_eq!(channel.stats().in_flight, 1);
 }

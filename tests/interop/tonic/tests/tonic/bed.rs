@@ -1,8 +1,11 @@
 //! Servers and clients of both builds, from the same lines.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
-use testkit::child::{Peer, parent_line};
+use testkit::{
+    child::{Peer, parent_line},
+    wait::Wait,
+};
 use tokio::{sync::oneshot, task::JoinHandle};
 use tonic::transport::{Channel, Error, server::TcpIncoming};
 
@@ -92,9 +95,9 @@ pub async fn checked(build: Build, channel: Channel) -> Client {
 
 /// Calls until the channel has moved to what a server of this build offers. No call may fail.
 pub async fn settle(client: &Client, server: Build) {
-    while !ask(client, "carrier").await.unwrap().starts_with(&server.carrier()) {
-        tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-    }
+    let wait = Wait::up_to(Duration::from_secs(100)).every(Duration::from_millis(5));
+    wait.asking("the channel moves", async || ask(client, "carrier").await.unwrap().starts_with(&server.carrier()))
+        .await;
 }
 
 /// Starts a server in another process. `Peer::wait` stops it gracefully.

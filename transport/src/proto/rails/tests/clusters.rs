@@ -1,16 +1,11 @@
 //! The channels of one process in clusters of real kinds of hosts, with a simulated clock. The search, the judgement of silence and the
 //! policy for retries are the real ones. `UCRPC_LONG=1` runs 1,000 seeds.
 
-#[allow(dead_code, unreachable_pub, reason = "it belongs to testkit, which depends on this crate")]
-#[path = "../../../../../tests/kit/src/hosts.rs"]
-mod hosts;
-
 use core::net::Ipv6Addr;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use self::hosts::{KINDS, Kind, Place, Role, State};
 use crate::{
     config::ConnectionConfig,
     proto::{
@@ -23,6 +18,7 @@ use crate::{
         silence::{self, Silence, Verdict},
     },
     retry::{ProcessId, Retry, Route, Shortfall},
+    testkit::hosts::{self, KINDS, Kind, Place, Role, State},
 };
 
 const SECOND: Duration = Duration::from_secs(1);
