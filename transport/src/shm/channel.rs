@@ -393,7 +393,7 @@ impl Reader {
         self.wake.as_ref().map(AsFd::as_fd)
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn loans(&self) -> &Loans {
         &self.loans
     }

@@ -161,7 +161,7 @@ impl Loans {
         Ok((Shared { loan: loan.clone(), at, len: head }, Shared { loan, at: at + head, len: len - head }))
     }
 
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn counts(&self) -> (usize, usize) {
         (self.mapped.iter().flatten().count(), self.lent.load(Ordering::Relaxed))
     }

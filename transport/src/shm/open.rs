@@ -126,13 +126,13 @@ impl Opening {
     }
 
     /// Treats the peer as another user.
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn distrust(&mut self) {
         self.trusted = false;
     }
 
     /// Keeps the connection's buffers apart from those of other tests.
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn count_against(&mut self, budget: &'static IdleBudget) {
         self.budget = budget;
     }

@@ -226,7 +226,7 @@ impl SharedPool {
     }
 
     /// Buffers, free ones among them, and bytes of all.
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn counts(&self) -> (usize, usize, usize) {
         let pool = self.lock();
         let free = pool.buffers().filter(|(slot, _)| pool.is_free(*slot)).count();

@@ -242,7 +242,7 @@ impl Writer {
     }
 
     /// The parts that a hostile peer can write to as it likes, and the buffers.
-    #[cfg(test)]
+    #[cfg(all(test, not(loom)))]
     pub(super) fn insides(&self) -> (&Arc<Sides>, &SharedPool) {
         (&self.sides, &self.pool)
     }
