@@ -42,7 +42,8 @@ before=$SECONDS sent=$(carried)
 filter=${UCRPC_RDMA_FILTER:-}
 # Without KVM, connecting can take longer than the tool's 5 s, and `guests/calls` two minutes.
 # The suites of one guest have covered calls, sizes and UD, and `guests/powered-off` has a peer that vanishes.
-[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip calls --skip guests/sizes --skip guests/unplugged --skip ucx-ud'
+# `guests/chosen` counts the packets of the same bodies as `guests/bodies`.
+[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip calls --skip guests/sizes --skip guests/bodies --skip guests/unplugged --skip ucx-ud'
 # shellcheck disable=SC2086
 "$folder/two_process" $filter || status=$?
 # Whether it was the tests: the guests' link is QEMU's.

@@ -121,7 +121,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "cluster",
-        about: "channels follow real name services while servers die, hang and return, and try UCX again after a fallback",
+        about: "channels follow real name services while servers die, hang and return, and keep UCX with a slow server",
         needs: &[PIP, CURL, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NAMESPACES],
         // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (sys/bindings.md).
         lines: &[
