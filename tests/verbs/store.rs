@@ -18,6 +18,7 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The payload of a request may be one of these commands. Any other payload, and its attachment, is dropped.
 pub const KEEP: &[u8] = b"keep the attachment";
 pub const RETURN: &[u8] = b"return what was kept";
+pub const DELAY: &[u8] = b"answer after 10 ms";
 
 #[derive(Default)]
 struct Store(Mutex<Bytes>);
@@ -27,6 +28,7 @@ impl Echo for Store {
         match &request.payload[..] {
             KEEP => *self.0.lock().expect("no panic") = context.take_attachment(),
             RETURN => context.set_attachment(self.0.lock().expect("no panic").clone()),
+            DELAY => tokio::time::sleep(Duration::from_millis(10)).await,
             _ => {}
         }
         Ok(EchoResponse::default())

@@ -18,7 +18,7 @@ use ucrpc::{
 use crate::{
     child,
     store::{
-        self, EchoRequest, EchoResponse, PATIENCE,
+        self, DELAY, EchoRequest, EchoResponse, PATIENCE,
         echo_client::EchoClient,
         echo_server::{Echo, EchoServer},
         request,
@@ -87,7 +87,8 @@ async fn call_after_pauses() {
             for _ in 0..CALLS {
                 pause().await;
                 let before = wake_ups();
-                client.echo(request("")).attachment(attachment.as_bytes()).await.expect("a call");
+                // A server that preempts the caller could answer before its first poll, and nobody would be woken.
+                client.echo(request(DELAY)).attachment(attachment.as_bytes()).await.expect("a call");
                 let after = wake_ups();
                 calls.push([after[0] - before[0], after[1] - before[1]]);
             }
