@@ -14,6 +14,7 @@
 //! - `region` maps large regions and cuts runs of pages from them. Free pages go back to the system.
 //! - `registration` registers a region with an RDMA device once, and unpins it when transfers no longer use it.
 //! - `prepare` does that on other threads than the dispatchers, and ahead of a store that grows.
+//! - `priority` keeps those spare regions from taking locked memory that is needed now.
 //! - `cache` keeps freed runs by size class, because a fresh page costs a fault, which takes longer than receiving into it.
 //! - `reclaim` is the thread that returns what has not been used for a while.
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.
@@ -44,6 +45,7 @@ pub(crate) mod locked;
 pub(crate) mod per_process;
 mod pool;
 mod prepare;
+mod priority;
 mod quota;
 mod reclaim;
 mod region;
@@ -66,7 +68,7 @@ pub use pool::{Pool, PoolBuf, PoolConfig};
 pub(crate) use prepare::Preparation;
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
 pub(crate) use region::{Handle, is_adopted, is_registered};
-pub(crate) use registration::{Registrar, unpin_oldest};
+pub(crate) use registration::{Claim, Registrar};
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.
 pub(crate) const PAGE: usize = 4096;

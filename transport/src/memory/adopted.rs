@@ -144,6 +144,7 @@ fn register(region: &Region, registrar: &dyn Registrar, is_new: bool) {
     if !is_needed(&mut adoption.lock()) {
         return;
     }
+    let mut claim = registration::Claim::default();
     loop {
         if let Some(handle) = registrar.register(region.memory()) {
             if let Some(attempt) = adoption.lock().attempt_of(registrar.id()) {
@@ -151,7 +152,7 @@ fn register(region: &Region, registrar: &dyn Registrar, is_new: bool) {
             }
             return;
         }
-        if !registration::displace(is_new) {
+        if !claim.displace(is_new) {
             let bytes = region.memory().len();
             return log!(
                 warn,

@@ -124,6 +124,8 @@ fn start<W: FnOnce() + Send + 'static>(
         let handle = register(&region, &*registrar, job);
         if let Some(result) = awaited.upgrade() {
             _ = result.set(handle);
+            // The woken thread often preempts this one, whose reference would then count as a transfer in flight.
+            drop(result);
             wake();
         }
     };

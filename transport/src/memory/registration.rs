@@ -18,6 +18,7 @@ use std::{
 use super::{
     fork,
     per_process::PerProcess,
+    priority,
     region::{Handle, Pinning, Region},
 };
 use crate::lock::Mutex;
@@ -94,6 +95,7 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
         return pinning.handle.clone();
     }
     let is_new = asked.is_none();
+    let mut claim = Claim::default();
     loop {
         pinning.handle = pin(region, registrar);
         if let Some(handle) = pinning.handle.clone() {
@@ -103,7 +105,7 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
             return Some(handle);
         }
         drop(pinning);
-        if !displace(is_new) {
+        if !claim.displace(is_new) {
             return None;
         }
         pinning = region.pinning.lock();
@@ -115,7 +117,8 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
 
 /// Registers a region that no transfer needs yet, if there is room for it.
 pub(super) fn add_spare(region: &Arc<Region>, registrar: &dyn Registrar) {
-    let make_room = || count() >= SPARE_DISPLACES_FROM && displace(true);
+    let _permission = priority::Spare::acquire();
+    let make_room = || count() >= SPARE_DISPLACES_FROM && unpin_first(|_| true);
     let Some(handle) = pin(region, registrar).or_else(|| make_room().then(|| pin(region, registrar))?) else { return };
 
     *region.pinning.lock() = Pinning { handle: Some(handle), asked: Some(now()), is_for_kept: false };
@@ -131,10 +134,22 @@ fn pin(region: &Region, registrar: &dyn Registrar) -> Option<Handle> {
     registration.map(Handle::from)
 }
 
-/// Unpins one region for another, which `is_new` if this is the first attempt to register it. Returns `false` if none gives way.
-pub(super) fn displace(is_new: bool) -> bool {
-    let now = TICKS.load(Ordering::Relaxed);
-    unpin_first(|other| is_new || other.is_for_kept || is_idle(other, QUIET_TICKS, now))
+/// Makes room in the locked memory, which no spare region takes until this is dropped.
+#[derive(Default)]
+pub(crate) struct Claim(Option<priority::Urgent>);
+
+impl Claim {
+    /// Unpins one region for another, which `is_new` if this is the first attempt to register it. Returns `false` if none gives way.
+    pub(super) fn displace(&mut self, is_new: bool) -> bool {
+        self.0.get_or_insert_with(priority::Urgent::acquire);
+        let now = now();
+        unpin_first(|other| is_new || other.is_for_kept || is_idle(other, QUIET_TICKS, now))
+    }
+
+    /// Unpins the oldest region that has no transfer in flight. Returns `false` if there is none.
+    pub(crate) fn unpin_oldest(&mut self) -> bool {
+        self.displace(true)
+    }
 }
 
 /// Unpins about `bytes` of empty regions, which returns them to the system. They were too short for the run that a new region was
@@ -150,11 +165,6 @@ fn unpin_empty(mut bytes: usize) {
             return;
         }
     }
-}
-
-/// Unpins the oldest region that has no transfer in flight. Returns `false` if there is none.
-pub(crate) fn unpin_oldest() -> bool {
-    unpin_first(|_| true)
 }
 
 fn unpin_first(is_due: impl Fn(&Pinning) -> bool) -> bool {

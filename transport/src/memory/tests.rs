@@ -392,7 +392,7 @@ fn an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_
     assert!(is_registered(&first) && !is_registered(&second), "a transfer does not wait");
     PATIENTLY.blocking("the second one is registered", || is_registered(&second));
     (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
-    assert!(!unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
+    assert!(!Claim::default().unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
     assert_eq!([&first, &second].map(|device| device.registrations.load(SeqCst)), [1, 1]);
     assert_eq!(drops.load(SeqCst), 0);
     drop(slice);

@@ -92,9 +92,10 @@ impl Registry {
     pub(super) fn reserve_worker(&self) -> Result<Option<Charge>, Error> {
         let Some(budget) = self.budget else { return Ok(None) };
         let bytes = self.needs.worker_size;
+        let mut claim = memory::Claim::default();
         loop {
             match budget.reserve_worker(bytes, locked::pinned()) {
-                Err(_) if budget.could_fit_worker(bytes) && memory::unpin_oldest() => {}
+                Err(_) if budget.could_fit_worker(bytes) && claim.unpin_oldest() => {}
                 charge => return charge.map(Some).map_err(|text| Error::new(ErrorKind::Limit, text)),
             }
         }

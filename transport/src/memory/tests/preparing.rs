@@ -83,3 +83,88 @@ fn spare_regions_leave_a_small_budget_to_transfers() {
     let kept: Vec<_> = (0..40).map(keep).collect();
     assert_eq!(region::usage().0, kept.len() * REGION / 4, "a spare region without a registration is unmapped");
 }
+
+/// How long a thread gets to do what it must not do.
+const OPPORTUNITY: Duration = Duration::from_millis(100);
+
+/// Takes the budget, reports that, and then needs time to complete the registration.
+struct Slow(Device, mpsc::Sender<()>);
+
+impl Registrar for Slow {
+    fn register(&self, memory: std::ptr::NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
+        let registration = self.0.register(memory);
+        self.1.send(()).unwrap();
+        std::thread::sleep(OPPORTUNITY);
+        registration
+    }
+
+    fn id(&self) -> usize {
+        self.0.id()
+    }
+}
+
+fn new_regions<const N: usize>() -> [region::Run; N] {
+    std::array::from_fn(|_| region::Run::in_new_region(REGION).unwrap())
+}
+
+fn register(run: &region::Run, device: &Device) -> Option<region::Handle> {
+    registration::handle(run.region(), device, registration::Use::Buffer)
+}
+
+#[test]
+fn a_transfer_displaces_a_spare_region_that_is_being_registered() {
+    if !is_alone("preparing::a_transfer_displaces_a_spare_region_that_is_being_registered") {
+        return;
+    }
+    let device = Device::default();
+    let [busy, spare, needed] = new_regions();
+    let _in_flight = register(&busy, &device).unwrap();
+
+    let (report, reports) = mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(|| registration::add_spare(spare.region(), &Slow(device.clone(), report)));
+        reports.recv().unwrap();
+        assert!(register(&needed, &device).is_some());
+    });
+}
+
+#[test]
+fn a_spare_region_waits_until_a_claim_has_ended() {
+    if !is_alone("preparing::a_spare_region_waits_until_a_claim_has_ended") {
+        return;
+    }
+    let device = Device::default();
+    let [old, spare] = new_regions();
+    register(&old, &device).unwrap();
+
+    std::thread::scope(|scope| {
+        let mut claim = Claim::default();
+        assert!(claim.unpin_oldest());
+        scope.spawn(|| registration::add_spare(spare.region(), &device));
+        std::thread::sleep(OPPORTUNITY);
+        assert_eq!(device.pinned.load(SeqCst), 0);
+    });
+    assert!(region::is_registered(spare.bytes()));
+}
+
+#[test]
+fn a_region_gives_way_while_the_thread_that_prepared_it_is_preempted() {
+    if !is_alone("preparing::a_region_gives_way_while_the_thread_that_prepared_it_is_preempted") {
+        return;
+    }
+    let (pool, _) = pool_on_card(1);
+    let buf = pool.get(REGION / 4, Purpose::Receive).unwrap();
+
+    let (woken, wake_ups) = mpsc::channel();
+    let (_resume, resumed) = mpsc::channel::<()>();
+    let wake = move || {
+        woken.send(()).unwrap();
+        _ = resumed.recv();
+    };
+    let preparation = buf.prepare(|| wake);
+    wake_ups.recv().unwrap();
+
+    assert!(!Claim::default().unpin_oldest(), "the body has yet to arrive");
+    drop(preparation);
+    assert!(Claim::default().unpin_oldest());
+}
