@@ -36,7 +36,8 @@ fn is_alone(test: &str) -> bool {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     let output = command.args(["--exact", &format!("memory::tests::{test}")]).env(ALONE, "1").output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
+    print!("{text}");
+    assert!(output.status.success() && text.contains(" 1 passed"), "the test's own process: {}", output.status);
     false
 }
 
