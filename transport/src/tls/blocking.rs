@@ -87,6 +87,17 @@ impl<S: Read> BlockingTls<S> {
         }
         Ok(())
     }
+
+    /// Replaces the error of a write with the server's alert, if it sent one before it closed the connection. In TLS 1.3, a client
+    /// writes its request before it hears that its certificate is refused.
+    fn explain(&mut self, error: io::Error) -> io::Error {
+        let is_closed = matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
+        if !is_closed || self.fill().is_err() {
+            return error;
+        }
+        // Unlike a read, this consumes no plaintext.
+        self.session.handshake(&self.buffers).err().map_or(error, |alert| io::Error::other(alert.text()))
+    }
 }
 
 impl<S: Read + Write> Read for BlockingTls<S> {
@@ -108,6 +119,6 @@ impl<S: Read + Write> Write for BlockingTls<S> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.stream.write_all(&self.buffers.outgoing.take())
+        self.stream.write_all(&self.buffers.outgoing.take()).map_err(|error| self.explain(error))
     }
 }

@@ -2,7 +2,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     io::{self, IoSlice, IoSliceMut, Read, Write},
-    net::{Shutdown, TcpListener},
+    net::{Shutdown, TcpListener, TcpStream},
     os::fd::AsRawFd,
     rc::Rc,
     time::{Duration, UNIX_EPOCH},
@@ -14,7 +14,10 @@ use crate::{
     ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, Result, Tls,
     connection::Connecting,
     shared::{command::Command, connection},
-    testkit::certs::{self, Authority},
+    testkit::{
+        certs::{self, Authority},
+        wait::eventually,
+    },
     tls::{Established, Session, Wire},
 };
 
@@ -179,6 +182,45 @@ fn a_server_needs_the_expected_name_from_a_trusted_authority() {
         let error = expect(name, by, names).unwrap_err();
         assert!(error.contains(why), "{error}");
     }
+}
+
+/// The error of a blocking client that writes to a server which has closed the connection right after its handshake.
+fn failed_write(client: &Tls, server: &Tls) -> io::Error {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let serve = || {
+        let (mut socket, _) = listener.accept().unwrap();
+        let mut session = server.0.keys.accept(Vec::new(), Vec::new()).unwrap();
+        let end = End { capacity: usize::MAX, ..End::default() };
+        let mut chunk = [0; 4096];
+        while let Ok(len @ 1..) = socket.read(&mut chunk) {
+            end.incoming.borrow_mut().extend(&chunk[..len]);
+            let step = session.handshake(&end);
+            socket.write_all(end.outgoing.take().make_contiguous()).unwrap();
+            if !matches!(step, Ok(None)) {
+                break;
+            }
+        }
+    };
+
+    let mut stream = std::thread::scope(|scope| {
+        scope.spawn(serve);
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.connect_blocking("localhost", socket).unwrap()
+    });
+    eventually("a write fails", || stream.write_all(b"request").and_then(|()| stream.flush()).err())
+}
+
+#[test]
+fn a_blocking_write_fails_with_the_servers_alert_if_there_is_one() {
+    let authority = Authority::new("ca");
+    let tls = mutual(&authority, &[]);
+    let anonymous = Tls::anonymous().trust_pem(authority.pem()).unwrap();
+
+    let refused = failed_write(&anonymous, &tls).to_string();
+    assert!(refused.starts_with("TLS: ") && refused.contains("certificate"), "{refused}");
+
+    let closed = failed_write(&tls, &tls);
+    assert!(matches!(closed.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset), "{closed}");
 }
 
 #[test]
