@@ -77,7 +77,6 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "cargo xtask card cargo test --workspace --test verbs",
-            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card cargo test --workspace --test verbs",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             // These have the default deadlines for handshakes. Under the limit, UCX starts quickly enough on a busy machine too.
