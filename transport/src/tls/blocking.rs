@@ -88,7 +88,7 @@ impl<S: Read> BlockingTls<S> {
         Ok(())
     }
 
-    /// Replaces the error of a write with the server's alert, if it sent one before it closed the connection. In TLS 1.3, a client
+    /// Replaces the text of a write's error with the server's alert, if it sent one before it closed the connection. In TLS 1.3, a client
     /// writes its request before it hears that its certificate is refused.
     fn explain(&mut self, error: io::Error) -> io::Error {
         let is_closed = matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset);
@@ -96,7 +96,10 @@ impl<S: Read> BlockingTls<S> {
             return error;
         }
         // Unlike a read, this consumes no plaintext.
-        self.session.handshake(&self.buffers).err().map_or(error, |alert| io::Error::other(alert.text()))
+        match self.session.handshake(&self.buffers) {
+            Err(alert) => io::Error::new(error.kind(), alert.text()),
+            Ok(_) => error,
+        }
     }
 }
 

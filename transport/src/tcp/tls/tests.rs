@@ -216,11 +216,12 @@ fn a_blocking_write_fails_with_the_servers_alert_if_there_is_one() {
     let tls = mutual(&authority, &[]);
     let anonymous = Tls::anonymous().trust_pem(authority.pem()).unwrap();
 
-    let refused = failed_write(&anonymous, &tls).to_string();
-    assert!(refused.starts_with("TLS: ") && refused.contains("certificate"), "{refused}");
+    let refused = failed_write(&anonymous, &tls);
+    assert_eq!(refused.to_string(), "TLS: the server demands a certificate, and this side has none");
+    assert!(matches!(refused.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset), "{refused:?}");
 
     let closed = failed_write(&tls, &tls);
-    assert!(matches!(closed.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset), "{closed}");
+    assert!(closed.raw_os_error().is_some(), "{closed}");
 }
 
 #[test]
