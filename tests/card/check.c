@@ -3,12 +3,16 @@
 #include <infiniband/verbs.h>
 #include <poll.h>
 #include <sched.h>
+#include <signal.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/wait.h>
+#include <time.h>
 #include <unistd.h>
 
 #define REQUIRE(condition) require(condition, #condition, __LINE__)
@@ -19,6 +23,8 @@ static void require(bool is_true, const char *condition, int line) {
     exit(1);
 }
 
+// plant.sh gives the first card this LID.
+enum { LID = 1, READS = 16, RETRY_MS = 100, DELAY_MS = 20 };
 enum { LEN = 16 << 10, DEPTH = 256, ALL_ACCESS = IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_READ };
 
 // One end of a connection.
@@ -42,12 +48,21 @@ static void open_end(struct end *end) {
     end->region = ibv_reg_mr(domain, end->memory, LEN, ALL_ACCESS);
 }
 
+static void join(struct end *end, uint32_t peer, uint16_t lid) {
+    struct ibv_qp_attr to = {.qp_state = IBV_QPS_INIT, .dest_qp_num = peer, .ah_attr.dlid = lid, .max_rd_atomic = READS};
+    REQUIRE(ibv_modify_qp(end->pair, &to, IBV_QP_STATE) == 0);
+    to.qp_state = IBV_QPS_RTR;
+    REQUIRE(ibv_modify_qp(end->pair, &to, IBV_QP_STATE | IBV_QP_DEST_QPN | IBV_QP_AV) == 0);
+    to.qp_state = IBV_QPS_RTS;
+    REQUIRE(ibv_modify_qp(end->pair, &to, IBV_QP_STATE | IBV_QP_MAX_QP_RD_ATOMIC) == 0);
+}
+
 static void connect_ends(void) {
     domain = ibv_alloc_pd(ibv_open_device(ibv_get_device_list(NULL)[0]));
     open_end(&a);
     open_end(&b);
-    ibv_modify_qp(a.pair, &(struct ibv_qp_attr){.dest_qp_num = b.pair->qp_num}, IBV_QP_DEST_QPN);
-    ibv_modify_qp(b.pair, &(struct ibv_qp_attr){.dest_qp_num = a.pair->qp_num}, IBV_QP_DEST_QPN);
+    join(&a, b.pair->qp_num, LID);
+    join(&b, a.pair->qp_num, LID);
 }
 
 // `a` sends the first bytes of its memory, or reads those of `b` into them.
@@ -92,7 +107,6 @@ static void messages_arrive_whole_and_in_order(void) {
             uint32_t len = rand_r(&sent) % LEN;
             memset(a.memory, len, len);
             post(IBV_WR_SEND, len);
-            REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS);
         }
         for (int i = 0; i < burst; i++) {
             uint32_t len = rand_r(&received) % LEN;
@@ -101,6 +115,7 @@ static void messages_arrive_whole_and_in_order(void) {
             memset(a.memory, len, len);
             REQUIRE(memcmp(a.memory, b.memory, len) == 0);
         }
+        for (int i = 0; i < burst; i++) REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS);
     }
 }
 
@@ -163,6 +178,158 @@ static void registrations_stay_within_the_limit(void) {
     REQUIRE(ibv_reg_mr(domain, memory, len, 0));
 }
 
+static bool has_completion(struct end *end) {
+    return ibv_poll_cq(end->queue, 1, &(struct ibv_wc){0}) > 0;
+}
+
+// The status of the next work of `a`, for which this sleeps as a dispatcher does.
+static enum ibv_wc_status awaited_status(void) {
+    for (struct ibv_wc completion;; await_event(&a)) {
+        ibv_req_notify_cq(a.queue, 0);
+        if (ibv_poll_cq(a.queue, 1, &completion)) return completion.status;
+    }
+}
+
+// Connects `a` to a stopped process that has one receive buffer.
+static pid_t start_stopped_peer(void) {
+    uint32_t *number = mmap(NULL, sizeof *number, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    open_end(&a);
+    pid_t peer = fork();
+    REQUIRE(peer >= 0);
+    if (peer == 0) {
+        prctl(PR_SET_PDEATHSIG, SIGKILL);
+        open_end(&b);
+        join(&b, a.pair->qp_num, LID);
+        *number = b.pair->qp_num;
+        for (;; raise(SIGSTOP)) post_buffer();
+    }
+
+    REQUIRE(waitpid(peer, NULL, WUNTRACED) == peer);
+    join(&a, *number, LID);
+    return peer;
+}
+
+// It stays a zombie, which signals still find.
+static void kill_peer(pid_t peer) {
+    REQUIRE(kill(peer, SIGKILL) == 0 && waitid(P_PID, peer, &(siginfo_t){0}, WEXITED | WNOWAIT) == 0);
+}
+
+static void set_unplugged(pid_t process, bool is_unplugged) {
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/card_unplugged", process);
+    int file = open(path, O_WRONLY);
+    REQUIRE(dprintf(file, "%d\n", is_unplugged) > 0);
+    close(file);
+}
+
+static void a_stopped_process_acknowledges_only_what_it_has_buffers_for(void) {
+    pid_t peer = start_stopped_peer();
+    for (int i = 0; i < 3; i++) post(IBV_WR_SEND, 1);
+    REQUIRE(awaited_status() == IBV_WC_SUCCESS);
+    for (int i = 0; i < 3; i++) {
+        usleep(RETRY_MS * 1000);
+        REQUIRE(!has_completion(&a));
+    }
+
+    kill(peer, SIGCONT);
+    REQUIRE(awaited_status() == IBV_WC_SUCCESS);
+    kill_peer(peer);
+    REQUIRE(awaited_status() == IBV_WC_RETRY_EXC_ERR);
+}
+
+static void a_send_to_a_killed_process_fails(void) {
+    kill_peer(start_stopped_peer());
+    for (int i = 0; i < 2; i++) post(IBV_WR_SEND, 1);
+    REQUIRE(awaited_status() == IBV_WC_RETRY_EXC_ERR);
+    REQUIRE(awaited_status() == IBV_WC_WR_FLUSH_ERR);
+}
+
+static void a_send_to_an_unplugged_process_fails(void) {
+    set_unplugged(start_stopped_peer(), true);
+    post(IBV_WR_SEND, 1);
+    REQUIRE(awaited_status() == IBV_WC_RETRY_EXC_ERR);
+}
+
+static void sends_keep_their_order_when_the_cable_returns(void) {
+    for (int i = 0; i < 2; i++) post_buffer();
+    set_unplugged(getpid(), true);
+    post(IBV_WR_SEND, 1);
+    REQUIRE(!has_completion(&a) && !has_completion(&b));
+
+    set_unplugged(getpid(), false);
+    post(IBV_WR_SEND, 2);
+    for (uint32_t len = 1; len <= 2; len++) REQUIRE(awaited_status() == IBV_WC_SUCCESS && completion_of(&b).byte_len == len);
+}
+
+static void a_waiting_send_ends_with_its_pair(void) {
+    post_buffer();
+    for (int i = 0; i < 2; i++) post(IBV_WR_SEND, 1);
+    ibv_destroy_qp(a.pair);
+    post_buffer();
+    REQUIRE(has_completion(&b) && !has_completion(&b));
+}
+
+static void a_send_that_is_longer_than_the_buffer_fails(void) {
+    struct ibv_sge piece = {(uintptr_t)b.memory, 10, b.region->lkey};
+    struct ibv_recv_wr request = {.sg_list = &piece, .num_sge = 1}, *bad;
+    REQUIRE(ibv_post_recv(b.pair, &request, &bad) == 0);
+    post(IBV_WR_SEND, 11);
+    REQUIRE(awaited_status() == IBV_WC_REM_INV_REQ_ERR && completion_of(&b).status == IBV_WC_LOC_LEN_ERR);
+}
+
+static enum ibv_wc_status send_from_a_new_pair(uint16_t lid) {
+    open_end(&a);
+    join(&a, b.pair->qp_num, lid);
+    post_buffer();
+    post(IBV_WR_SEND, 1);
+    return awaited_status();
+}
+
+static void a_send_to_a_wrong_lid_fails(void) {
+    REQUIRE(send_from_a_new_pair(LID + 1) == IBV_WC_RETRY_EXC_ERR);
+}
+
+static void a_send_to_an_unconnected_pair_fails(void) {
+    open_end(&b);
+    REQUIRE(send_from_a_new_pair(LID) == IBV_WC_RETRY_EXC_ERR);
+}
+
+static void a_pair_skips_no_state(void) {
+    open_end(&a);
+    REQUIRE(ibv_modify_qp(a.pair, &(struct ibv_qp_attr){.qp_state = IBV_QPS_RTS}, IBV_QP_STATE) == EINVAL);
+}
+
+static long milliseconds(void) {
+    struct timespec time;
+    clock_gettime(CLOCK_MONOTONIC, &time);
+    return time.tv_sec * 1000 + time.tv_nsec / 1000000;
+}
+
+static void a_seventeenth_read_holds_up_a_send(void) {
+    REQUIRE(ibv_modify_qp(a.pair, &(struct ibv_qp_attr){.max_rd_atomic = READS + 1}, IBV_QP_MAX_QP_RD_ATOMIC) == EINVAL);
+    post_buffer();
+    long start = milliseconds();
+    for (int i = 0; i <= READS; i++) post(IBV_WR_RDMA_READ, 1);
+    post(IBV_WR_SEND, 1);
+
+    // The first read takes two trips, and the send one.
+    completion_of(&b);
+    REQUIRE(milliseconds() - start >= 3 * DELAY_MS);
+}
+
+static void queues_stay_within_the_limit(void) {
+    REQUIRE(setrlimit(RLIMIT_MEMLOCK, &(struct rlimit){1 << 20, 1 << 20}) == 0);
+    REQUIRE(!ibv_create_cq(domain->context, 1 << 14, NULL, NULL, 0) && errno == ENOMEM);
+    REQUIRE(!ibv_create_srq(domain, &(struct ibv_srq_init_attr){.attr.max_wr = 1 << 14}) && errno == ENOMEM);
+
+    // This ring has 512 KiB.
+    struct ibv_qp_init_attr wanted = {.send_cq = a.queue, .recv_cq = a.queue, .cap.max_send_wr = 2048, .qp_type = IBV_QPT_RC};
+    struct ibv_qp *first = ibv_create_qp(domain, &wanted);
+    REQUIRE(first && !ibv_create_qp(domain, &wanted) && errno == ENOMEM);
+    ibv_destroy_qp(first);
+    REQUIRE(ibv_create_qp(domain, &wanted));
+}
+
 #define CASE(name) {#name, name}
 static const struct {
     const char *name;
@@ -176,7 +343,24 @@ static const struct {
     CASE(a_target_that_is_given_up_early_is_a_dead_key),
     CASE(a_read_beyond_its_registration_is_a_dead_key),
     CASE(registrations_stay_within_the_limit),
+    CASE(a_stopped_process_acknowledges_only_what_it_has_buffers_for),
+    CASE(a_send_to_a_killed_process_fails),
+    CASE(a_send_to_an_unplugged_process_fails),
+    CASE(sends_keep_their_order_when_the_cable_returns),
+    CASE(a_waiting_send_ends_with_its_pair),
+    CASE(a_send_that_is_longer_than_the_buffer_fails),
+    CASE(a_send_to_a_wrong_lid_fails),
+    CASE(a_send_to_an_unconnected_pair_fails),
+    CASE(a_pair_skips_no_state),
+    CASE(a_seventeenth_read_holds_up_a_send),
+    CASE(queues_stay_within_the_limit),
 };
+
+static void set_number(const char *name, int number) {
+    char text[16];
+    snprintf(text, sizeof text, "%d", number);
+    setenv(name, text, true);
+}
 
 // Without an argument, it lists the cases.
 int main(int argc, char **argv) {
@@ -186,6 +370,8 @@ int main(int argc, char **argv) {
         } else if (strcmp(argv[1], cases[i].name) == 0) {
             // A completion that never comes ends the process.
             alarm(120);
+            set_number("CARD_RETRY_MS", RETRY_MS);
+            if (cases[i].run == a_seventeenth_read_holds_up_a_send) set_number("CARD_DELAY_NS", DELAY_MS * 1000000);
             connect_ends();
             cases[i].run();
             return 0;

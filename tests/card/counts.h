@@ -14,7 +14,7 @@ enum count {
     READ_BYTES,    // Their bytes.
     WRITTEN_BYTES, // The bytes of the RDMA writes that this side has posted.
     REGISTRATIONS, // Registrations so far.
-    PINNED_BYTES,  // What is registered now.
+    PINNED_BYTES,  // What registrations and queues pin now.
     QUEUE_PAIRS,   // Those that exist now.
     EVENTS,        // Completion events that were taken.
     DEAD_KEYS,     // Accesses with a key whose registration has ended, or does not cover the bytes.

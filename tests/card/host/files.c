@@ -3,6 +3,8 @@
 //   /sys/class/infiniband/DEVICE/ports/1/hw_counters/COUNT   a count of a port
 //   /proc/PROCESS/card_counts                                all counts of a process, each on a line with its name
 //   /proc/PROCESS/status, /proc/PROCESS/limits               the kernel's text, with the card's pinned memory and limit
+//
+// It also opens /proc/PROCESS/card_unplugged for writing, which cables.h explains.
 #include <fcntl.h>
 #include <inttypes.h>
 #include <linux/capability.h>
@@ -13,6 +15,7 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
+#include "../cables.h"
 #include "../counts.h"
 #include "interpose.h"
 
@@ -92,7 +95,19 @@ static int open_rewritten(const char *path, pid_t process) {
     return rewound(file);
 }
 
-static bool open_process_file(const char *path, int *file) {
+static int open_cable(pid_t process, int flags) {
+    char path[PATH_MAX];
+    fabric_path(path, sizeof path, "cables", 0);
+    int file = open(path, O_WRONLY | O_CREAT | (flags & O_CLOEXEC), 0600);
+    if (file >= 0) lseek(file, process * sizeof(struct cable), SEEK_SET);
+    return file;
+}
+
+static bool is_for_reading(int flags) {
+    return (flags & O_ACCMODE) == O_RDONLY;
+}
+
+static bool open_process_file(const char *path, int flags, int *file) {
     const char *prefix = "/proc/", *own = "self";
     if (strncmp(path, prefix, strlen(prefix))) return false;
 
@@ -104,7 +119,10 @@ static bool open_process_file(const char *path, int *file) {
         process = strtol(name, &name, 10);
     }
 
-    if (strcmp(name, "/card_counts") == 0) {
+    if (!is_for_reading(flags)) {
+        if (strcmp(name, "/card_unplugged")) return false;
+        *file = open_cable(process, flags);
+    } else if (strcmp(name, "/card_counts") == 0) {
         *file = open_process_counts(process);
     } else if (strcmp(name, "/status") == 0 || strcmp(name, "/limits") == 0) {
         *file = open_rewritten(path, process);
@@ -114,6 +132,6 @@ static bool open_process_file(const char *path, int *file) {
     return true;
 }
 
-bool open_generated(const char *path, int *file) {
-    return open_port_count(path, file) || open_process_file(path, file);
+bool open_generated(const char *path, int flags, int *file) {
+    return (is_for_reading(flags) && open_port_count(path, file)) || open_process_file(path, flags, file);
 }

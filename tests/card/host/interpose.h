@@ -14,4 +14,4 @@
     })
 
 // If the card writes the file at this path itself, this returns true, and sets `*file` to a descriptor with its text or to -1.
-bool open_generated(const char *path, int *file);
+bool open_generated(const char *path, int flags, int *file);

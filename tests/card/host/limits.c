@@ -1,4 +1,4 @@
-// Gives programs a limit on locked memory that they can raise without a privilege. Only the card's registrations count against it.
+// Gives programs a limit on locked memory that they can raise without a privilege. Only the card's registrations and queues count against it.
 //
 // It is stored as RLIMIT_LOCKS, which Linux has not enforced since 2.4.25, and which is unlimited by default. So `ulimit -l` works, and
 // children inherit it.

@@ -62,7 +62,7 @@ EXPORT int open(const char *path, int flags, ...) {
     va_end(arguments);
 
     int file;
-    if ((flags & O_ACCMODE) == O_RDONLY && open_generated(path, &file)) return file;
+    if (open_generated(path, flags, &file)) return file;
 
     char buffer[LONGEST_PATH];
     return REAL(open)(planted(path, buffer), flags, mode);

@@ -6,6 +6,8 @@
 
 EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void *user, struct ibv_comp_channel *channel,
                                     int vector) {
+    size_t pinned = ring_len(size + 1) * COMPLETION_BYTES;
+    if (!pin(context, pinned)) return NULL;
     uint32_t number = take_number(&fabric->inboxes_made, MOST_INBOXES, "completion queues");
 
     struct completion_queue *queue = allocate(sizeof *queue);
@@ -14,6 +16,7 @@ EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void 
     pthread_mutex_init(&queue->lock, NULL);
     queue->inbox = &fabric->inboxes[number];
     queue->event_due = NEVER;
+    queue->pinned = pinned;
 
     if (channel) join_channel(queue);
     return &queue->verbs;
@@ -28,6 +31,7 @@ EXPORT int ibv_destroy_cq(struct ibv_cq *verbs) {
         queue->lanes = out->next;
         free(out);
     }
+    unpin(verbs->context, queue->pinned);
     free(queue);
     return 0;
 }

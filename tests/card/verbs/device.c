@@ -164,8 +164,8 @@ EXPORT int ibv_query_device(struct ibv_context *context, struct ibv_device_attr 
         .max_cqe = 1 << 22,
         .max_mr = MOST_KEYS,
         .max_pd = 1 << 20,
-        .max_qp_rd_atom = 16,
-        .max_qp_init_rd_atom = 16,
+        .max_qp_rd_atom = MOST_READS,
+        .max_qp_init_rd_atom = MOST_READS,
         .max_ah = 1 << 20,
         .max_srq = MOST_INBOXES,
         .max_srq_wr = 32767,
@@ -216,6 +216,7 @@ EXPORT int ibv_query_pkey(struct ibv_context *context, uint8_t port, int index, 
 EXPORT struct ibv_ah *ibv_create_ah(struct ibv_pd *domain, struct ibv_ah_attr *attributes) {
     struct address *address = allocate(sizeof *address);
     *address = (struct address){.verbs = {.context = domain->context, .pd = domain}, .gid = attributes->grh.dgid};
+    address->lid = attributes->dlid;
     return &address->verbs;
 }
 

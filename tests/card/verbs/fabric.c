@@ -4,6 +4,7 @@
 #include <sys/prctl.h>
 
 struct fabric *fabric;
+struct cable *cables;
 uint64_t wire_delay, retry_time;
 
 // 0 is unlimited.
@@ -14,6 +15,7 @@ void join_fabric(void) {
     retry_time = setting("CARD_RETRY_MS", 500) * MILLISECOND;
     bits_per_nanosecond = setting("CARD_GBIT", 0);
     fabric = map_fabric_file("fabric", 0, sizeof *fabric);
+    cables = map_fabric_file("cables", 0, MOST_PROCESSES * sizeof *cables);
 
     // An RDMA read is a process_vm_readv of the peer, which Yama allows only with this consent. Without Yama, the call fails.
     prctl(PR_SET_PTRACER, PR_SET_PTRACER_ANY);

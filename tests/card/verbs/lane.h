@@ -12,6 +12,8 @@ struct message {
     // The receiver sees it from this time on.
     uint64_t due;
     uint64_t trips;
+    // Its place in the receiver's stock. A datagram has 0.
+    uint64_t claim;
     uint32_t to_pair, from_pair;
     uint16_t from_lid;
     bool is_solicited, has_immediate;

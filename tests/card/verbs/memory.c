@@ -58,15 +58,20 @@ static bool populate(struct pages pages, unsigned access) {
     return !is_known || madvise(pages.start, pages.len, advice) == 0;
 }
 
-// Counts pages against the limit on locked memory, or returns false. host/limits.c keeps that limit.
-static bool charge(struct card *card, size_t len) {
+bool pin(struct ibv_context *context, size_t len) {
+    // host/limits.c keeps this limit.
     struct rlimit limit;
     getrlimit(RLIMIT_MEMLOCK, &limit);
 
-    count(card->counts, PINNED_BYTES, len);
-    if (own_counts->of[PINNED_BYTES] <= limit.rlim_cur) return true;
-    count(card->counts, PINNED_BYTES, -len);
+    count(card_of(context)->counts, PINNED_BYTES, pages_of(NULL, len).len);
+    if (!len || own_counts->of[PINNED_BYTES] <= limit.rlim_cur) return true;
+    unpin(context, len);
+    errno = ENOMEM;
     return false;
+}
+
+void unpin(struct ibv_context *context, size_t len) {
+    count(card_of(context)->counts, PINNED_BYTES, -pages_of(NULL, len).len);
 }
 
 static struct ibv_mr *refuse(int error) {
@@ -79,9 +84,9 @@ EXPORT struct ibv_mr *ibv_reg_mr_iova2(struct ibv_pd *domain, void *start, size_
 
     struct card *card = card_of(domain->context);
     struct pages pages = pages_of(start, len);
-    if (!charge(card, pages.len)) return refuse(ENOMEM);
+    if (!pin(domain->context, pages.len)) return NULL;
     if (!populate(pages, access)) {
-        count(card->counts, PINNED_BYTES, -pages.len);
+        unpin(domain->context, pages.len);
         return refuse(EFAULT);
     }
     count(card->counts, REGISTRATIONS, 1);
@@ -105,7 +110,7 @@ EXPORT struct ibv_mr *ibv_reg_mr(struct ibv_pd *domain, void *start, size_t len,
 
 EXPORT int ibv_dereg_mr(struct ibv_mr *region) {
     slot_of(region->lkey)->key = 0;
-    count(card_of(region->context)->counts, PINNED_BYTES, -pages_of(region->addr, region->length).len);
+    unpin(region->context, pages_of(region->addr, region->length).len);
     free(region);
     return 0;
 }

@@ -11,7 +11,7 @@ static struct ibv_sge remote_memory(const struct work *work) {
 // if the pair is open after that.
 static enum ibv_wc_status check_peer(struct pair *pair, const struct work *work, uint32_t access, const char *use) {
     struct card *card = card_of(pair->verbs.context);
-    struct shared_pair *peer = reachable_pair(card, pair->peer);
+    struct shared_pair *peer = reachable_peer(pair);
     if (!peer) return IBV_WC_RETRY_EXC_ERR;
 
     bool is_allowed = key_allows(peer->domain, remote_memory(work), access);
@@ -57,7 +57,7 @@ enum ibv_wc_status read_from_peer(struct pair *pair, const struct work *work) {
 }
 
 enum ibv_wc_status write_to_peer(struct pair *pair, const struct work *work) {
-    struct shared_pair *peer = reachable_pair(card_of(pair->verbs.context), pair->peer);
+    struct shared_pair *peer = reachable_peer(pair);
     if (!peer) return IBV_WC_RETRY_EXC_ERR;
 
     // A write cannot be taken back, so a peer that closes its pair waits for it.
