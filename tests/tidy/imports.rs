@@ -111,8 +111,9 @@ impl Imports {
             };
             // A method may have the name of something that the file re-exports, so imports come first.
             let imported = |name: &str| file.uses.iter().filter(|import| import.name == name).find_map(follow);
-            // What a file re-exports from another crate is that file's own.
-            let is_own = file.items.contains(name) || file.uses.iter().any(|import| import.name == *name);
+            // What a file re-exports from another crate is that file's own. But `ucrpc-proto` is below all files.
+            let adopts = |import: &Use| import.name == *name && !import.path.iter().any(|part| part == "ucrpc_proto");
+            let is_own = file.items.contains(name) || file.uses.iter().any(adopts);
             return imported(name).or_else(|| is_own.then_some(module)).or_else(|| imported("*"));
         }
         self.files.get_key_value(&at).map(|(module, _)| module)

@@ -29,7 +29,8 @@ const LONG_FUNCTIONS: &[(&str, &str, usize, &str)] =
 const UNSAFE_ROOMS: &[&str] = &[
     "sys/",
     "transport/src/ucx",
-    "transport/src/queue",
+    "transport/proto/src/queue",
+    "transport/proto/src/spare.rs",
     "transport/src/shm",
     "transport/src/memory",
     "transport/src/driver/lend.rs",
@@ -57,10 +58,10 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("tests/virtual_time/clock.rs", "replaces the clock and the random bytes of the C library"),
 ];
 
-/// What each room of the transport may name of the others. All may use `lock`.
+/// What each room of the transport may name of the others. All may use `lock`, and the types of `ucrpc-proto`.
 const ROOMS: &[(&str, &[&str])] = &[
-    ("queue", &["memory::spare"]),
-    ("proto", &["frame", "error", "config", "key", "retry", "small"]),
+    ("queue", &[]),
+    ("proto", &["small"]),
     ("event", &["queue"]),
     ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "small"]),
     ("tcp", &["buffer", "event", "frame", "error", "config", "framing", "memory", "proto::header", "small", "tls"]),
@@ -319,6 +320,9 @@ fn two_names(path: &str) -> String {
 
 /// The room of the transport that a file belongs to.
 fn room(path: &str) -> Option<&str> {
+    if let Some(file) = path.strip_prefix("transport/proto/src/") {
+        return Some(["queue", "key"].into_iter().find(|room| file.starts_with(room)).unwrap_or("proto"));
+    }
     path.strip_prefix("transport/src/")?.split(['/', '.']).next()
 }
 
@@ -327,13 +331,13 @@ fn rooms_import_only_what_they_may() {
     let all = sources();
     let origins = origins(&all);
     let mut found = Vec::new();
-    for source in all.iter().filter(|s| !s.is_test) {
+    for source in all.iter().filter(|s| !s.is_test && s.path.starts_with("transport/src/")) {
         let Some((name, allowed)) = ROOMS.iter().find(|(name, _)| room(&source.path) == Some(name)) else { continue };
         for path in crate_paths(&source.code) {
             let first = path.split("::").next().unwrap_or_default();
             let module = origins.get(first).map_or(first, String::as_str);
             let fits = |a: &str| a == module || a == path;
-            if module != *name && module != "lock" && !allowed.iter().any(|a| fits(a)) {
+            if module != *name && !["lock", "ucrpc_proto"].contains(&module) && !allowed.iter().any(|a| fits(a)) {
                 found.push(format!("{} names crate::{path} ({module})", source.path));
             }
         }
@@ -344,8 +348,8 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "error", "buffer", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan",
-        "queue", "retry", "setters", "stats", "tls", "growing", "blocking", "turn",
+        "address", "config", "buffer", "frame", "framing", "lock", "log", "memory", "outcome", "plan", "queue",
+        "setters", "stats", "tls", "growing", "blocking", "turn",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],
@@ -417,7 +421,7 @@ fn import_cycles_only_shrink() {
 #[test]
 fn rooms_name_no_foreign_crate() {
     let mut found = Vec::new();
-    for source in sources().iter().filter(|s| !s.is_test && s.path.starts_with("transport/src/")) {
+    for source in sources().iter().filter(|s| !s.is_test) {
         let Some((_, foreign)) = FOREIGN.iter().find(|(name, _)| room(&source.path) == Some(name)) else { continue };
         for (i, line) in source.code.lines().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
@@ -432,9 +436,9 @@ fn rooms_name_no_foreign_crate() {
             }
         }
     }
-    for source in sources().iter().filter(|s| s.path.starts_with("transport/src/")) {
+    for source in sources().iter().filter(|s| room(&s.path).is_some()) {
         let loom = source.code.lines().any(|l| l.split("//").next().is_some_and(|c| c.contains("loom::")));
-        if loom && source.path != "transport/src/queue/primitive.rs" && !source.is_test {
+        if loom && source.path != "transport/proto/src/queue/primitive.rs" && !source.is_test {
             found.push(format!("{} names loom, which only queue/primitive.rs does", source.path));
         }
     }
@@ -447,6 +451,7 @@ fn dependencies_point_one_way() {
     let mut found = Vec::new();
     for (path, forbidden) in [
         ("sys/Cargo.toml", &["ucrpc", "tokio", "mio"][..]),
+        ("transport/proto/Cargo.toml", &["ucrpc-transport", "tokio", "mio", "ucx-sys", "rustls", "socket2"]),
         ("transport/Cargo.toml", &["ucrpc-rpc", "ucrpc-build", "prost"]),
         ("rpc/Cargo.toml", &["ucx-sys", "mio"]),
         ("codegen/Cargo.toml", &["ucx-sys", "ucrpc-transport"]),
@@ -543,6 +548,6 @@ fn the_tests_of_this_file_can_fail() {
         "use crate::{Error, proto::{header, hello}, queue};\nlet x = crate::tcp::Stream::new(); // crate::no\n",
     );
     assert_eq!(paths.into_iter().collect::<Vec<_>>(), ["Error", "proto", "queue", "tcp::Stream"]);
-    assert_eq!(room("transport/src/queue/list.rs"), Some("queue"));
+    assert_eq!(room("transport/proto/src/queue/list.rs"), Some("queue"));
     assert_eq!(room("transport/src/ucx.rs"), Some("ucx"));
 }

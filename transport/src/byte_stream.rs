@@ -7,7 +7,7 @@
 //! thousands of small requests before it reads a response.
 
 use std::{
-    io::{self, IoSlice},
+    io::IoSlice,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -17,6 +17,7 @@ use bytes::{Buf, Bytes};
 pub use crate::shared::connection::Socket;
 use crate::{
     Body, Connection, Error, ErrorKind, Frame, Purpose, Receiver, RecvBuf, Result, SendError, Sender,
+    error::ErrorKindExt,
     shared::{
         connection::Outgoing,
         pieces::{self, BODY, Pieces},
@@ -258,26 +259,5 @@ impl Drop for ByteWriter {
             // If the connection has ended, the peer knows.
             let _ = self.sender.send_last();
         }
-    }
-}
-
-/// For code that treats the connection like a socket.
-impl From<Error> for io::Error {
-    fn from(error: Error) -> Self {
-        let by_system = error.os_error().map(|code| Self::from_raw_os_error(code).kind());
-        let kind = by_system.unwrap_or(match error.kind() {
-            ErrorKind::Refused => io::ErrorKind::ConnectionRefused,
-            ErrorKind::Unreachable => io::ErrorKind::HostUnreachable,
-            ErrorKind::Reset => io::ErrorKind::ConnectionReset,
-            ErrorKind::TimedOut => io::ErrorKind::TimedOut,
-            ErrorKind::Protocol | ErrorKind::Version => io::ErrorKind::InvalidData,
-            ErrorKind::PeerClosed | ErrorKind::Closed => io::ErrorKind::BrokenPipe,
-            ErrorKind::Invalid => io::ErrorKind::InvalidInput,
-            ErrorKind::NoUcx => io::ErrorKind::Unsupported,
-            ErrorKind::Stopped => io::ErrorKind::ConnectionAborted,
-            ErrorKind::Busy => io::ErrorKind::ResourceBusy,
-            ErrorKind::Limit | ErrorKind::System => io::ErrorKind::Other,
-        });
-        Self::new(kind, error)
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use crate::{framing::Framer, key::ClusterKey, memory::PoolConfig, plan::Planner, retry::Retry, tls::Tls};
+use ucrpc_proto::__private::{connection::Settings, silence::Timeouts};
+pub use ucrpc_proto::{Keepalive, Lanes};
+
+use crate::{ClusterKey, framing::Framer, memory::PoolConfig, plan::Planner, retry::Retry, tls::Tls};
 
 /// How a dispatcher waits when it has nothing to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,35 +34,6 @@ impl Default for WaitPolicy {
 /// Makes a TCP socket that is not connected yet, for the server at this address. It runs on the dispatcher, and may be called
 /// several times for one connection.
 pub type MakeSocket = dyn Fn(std::net::SocketAddr) -> std::io::Result<std::os::fd::OwnedFd> + Send + Sync;
-
-/// How to detect a peer that has stopped answering. One that is only paused may stay: see [`ConnectionConfig::pause_timeout`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Keepalive {
-    /// Ping the peer after it has been silent for this long. Zero means never, and the peer is then assumed to be
-    /// alive. Default: 600 ms.
-    pub interval: Duration,
-    /// Give the peer up after it has been silent for this long, at least twice the interval. Default: 2300 ms, so that
-    /// the application learns of it within 3 s even if this side is busy.
-    pub deadline: Duration,
-}
-
-impl Default for Keepalive {
-    fn default() -> Self {
-        Self { interval: Duration::from_millis(600), deadline: Duration::from_millis(2300) }
-    }
-}
-
-/// A set of UCX transports.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum Lanes {
-    /// RDMA only: InfiniBand and RoCE. UCX then opens no TCP port and no file, whatever a peer sends. `auto://` uses
-    /// this set.
-    #[default]
-    Rdma,
-    /// Everything that UCX supports, including its shared memory and TCP. `ucx://` uses this set, on networks that you
-    /// trust.
-    All,
-}
 
 /// Configures a dispatcher: how it waits, its CPU, its memory, and whether it may use UCX.
 #[derive(Debug, Clone)]
@@ -301,6 +275,15 @@ impl ConnectionConfig {
         }
     }
 
+    pub(crate) fn handshake_timeouts(&self) -> Timeouts {
+        Timeouts { prove: self.prove_timeout, connect: self.connect_timeout }
+    }
+
+    pub(crate) fn protocol_settings(&self) -> Settings {
+        let Self { recv_window_frames, keepalive, pause_timeout, linger, .. } = *self;
+        Settings { recv_window_frames, keepalive, pause_timeout, linger }
+    }
+
     /// Whether the planner must be asked about short bodies, too.
     #[inline]
     pub(crate) fn has_plans(&self) -> bool {
@@ -317,8 +300,8 @@ impl Default for ConnectionConfig {
             send_queue_bytes: 16 << 20,
             recv_window_frames: 1024,
             recv_window_bytes: 16 << 20,
-            connect_timeout: Duration::from_secs(5),
-            prove_timeout: Duration::from_secs(2),
+            connect_timeout: Timeouts::DEFAULT.connect,
+            prove_timeout: Timeouts::DEFAULT.prove,
             keepalive: Some(Keepalive::default()),
             pause_timeout: None,
             frame_timeout: Duration::from_secs(10),

@@ -28,6 +28,7 @@ use crate::{
         borrow::{self, LoopHandover, Waiting},
         current,
     },
+    error::ErrorKindExt,
     event::pipe::ReadyPipe,
     outcome::{Sent, completion},
     queue::PushError,

@@ -20,16 +20,16 @@ mod evict;
 mod exit;
 mod fallback;
 pub(crate) mod host;
-pub(crate) mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
 pub(crate) mod overdue;
-mod overtime;
 mod rings;
 pub(crate) mod run;
 mod sleep;
 mod spin;
 pub(crate) mod tasks;
 pub(crate) mod tokio;
-mod wait;
 mod workers;
+
+pub(crate) use ucrpc_proto::__private::idle;
+use ucrpc_proto::__private::{overtime, wait};

@@ -52,7 +52,6 @@ mod region;
 mod registration;
 pub(crate) mod remap;
 pub mod small;
-pub mod spare;
 #[cfg(all(test, not(loom)))]
 mod tests;
 mod waiters;
@@ -69,6 +68,7 @@ pub(crate) use prepare::Preparation;
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
 pub(crate) use region::{Handle, is_adopted, is_registered};
 pub(crate) use registration::{Claim, Registrar};
+pub(crate) use ucrpc_proto::__private::spare;
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.
 pub(crate) const PAGE: usize = 4096;

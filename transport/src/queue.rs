@@ -1,64 +1,10 @@
-//! The lock-free queues between handles and dispatchers, and the way in which a dispatcher falls asleep without missing
-//! a wake-up.
-//!
-//! This module is an internal part of the transport. It is public for benchmarks and for projects that build on the
-//! same parts, and it may change more often than the rest. It does no I/O and knows nothing about connections.
-//!
-//! - [`bounded`]: the queue of a connection, limited in messages and bytes.
-//! - [`ready_ring`] and [`Announce`]: the connections that have something in their queues.
-//! - [`WakeState`]: whether the dispatcher must be woken.
-//!
-//! An example with all of them, in which the dispatcher owns the connection `conn`:
-//!
-//! ```
-//! # use ucrpc_transport::queue::*;
-//! # let write_event_fd = || {};
-//! # let (ring, mut ready) = ready_ring();
-//! # let wake = WakeState::new();
-//! # let (sender, mut receiver) = bounded(Limits { messages: 8, bytes: 1024 });
-//! # let announce = Announce::new();
-//! // A producer, on any thread: push, announce, notify, in this order.
-//! sender.push("frame", 5)?;
-//! if announce.announce() && ring.push("conn") && wake.notify() {
-//!     write_event_fd();
-//! }
-//!
-//! // The dispatcher: token, begin_drain, drain, in this order.
-//! while let Some(conn) = ready.pop() {
-//!     announce.begin_drain();
-//!     while let Some(frame) = receiver.pop() {
-//!         assert_eq!((conn, frame), ("conn", "frame"));
-//!     }
-//! }
-//! wake.begin_arming();
-//! if !ready.is_empty() {
-//!     wake.wake_up();
-//! } else if wake.commit_sleep() {
-//!     // epoll_wait
-//!     wake.wake_up();
-//! }
-//! # Ok::<(), PushError<&str>>(())
-//! ```
+//! The lock-free queues of the crate `ucrpc-proto`. Releases have exported these names, for benchmarks.
 
-mod exit;
-mod fork;
-pub(crate) mod handover;
-mod list;
-pub(crate) mod mailbox;
-mod mpsc;
-pub(crate) mod primitive;
-mod ring;
-mod wake;
+pub use ucrpc_proto::__private::queue::{
+    Announce, Limits, PushError, ReadyRing, Receiver, RingReceiver, RingSender, Sender, WakeState, bounded, ready_ring,
+};
+pub(crate) use ucrpc_proto::__private::queue::{Process, at_exit, handover, mailbox};
 
-pub(crate) use exit::at_exit;
-pub(crate) use fork::Process;
-pub use mpsc::{Limits, PushError, Receiver, Sender, bounded};
-pub use ring::{Announce, ReadyRing, RingReceiver, RingSender, ready_ring};
-pub use wake::WakeState;
-
-pub use crate::memory::spare;
-
-#[cfg(test)]
-mod models;
-#[cfg(all(test, not(loom)))]
-mod tests;
+pub mod spare {
+    pub use ucrpc_proto::__private::spare::{Spares, boxed, recycle};
+}

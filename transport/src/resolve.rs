@@ -10,6 +10,7 @@ use crate::{
     Address, Error, ErrorKind, Result,
     address::HostPort,
     blocking::BlockingPool,
+    error::ErrorExt,
     memory::per_process::PerProcess,
     shared::{command::Command, connection::DriverHalf, dispatcher},
 };

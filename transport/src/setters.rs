@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
+    ClusterKey,
     config::{ConnectionConfig, DispatcherConfig, Keepalive, Lanes, ListenConfig, WaitPolicy},
     framing::Framer,
-    key::ClusterKey,
     memory::{PoolConfig, SizeClass},
     plan::Planner,
     tls::Tls,
@@ -38,7 +38,6 @@ macro_rules! __setters {
 }
 
 __setters! {
-    Keepalive { interval: Duration, deadline: Duration, }
     PoolConfig { classes: Vec<SizeClass>, receive_quota: u64, send_quota: u64, }
     DispatcherConfig {
         wait: WaitPolicy,

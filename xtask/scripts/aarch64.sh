@@ -24,7 +24,7 @@ export RUSTC=$rust/rustc CARGO_TARGET_DIR=$PWD/target/msrv CARGO_BUILD_TARGET=aa
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$PWD/target/tools/rust-aarch64
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
-"$rust/cargo" test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-transport -p contract-alone --lib --test load --bench contract-alone \
+"$rust/cargo" test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-proto -p ucrpc-transport -p contract-alone --lib --test load --bench contract-alone \
     2>&1 | tee "$root/log"
 
 # The tests start themselves, so the kernel must know programs for aarch64. Only these processes see that. On several CPUs, QEMU
@@ -45,10 +45,11 @@ emulate ucx_sys
 emulate load
 
 # Left out is what repeats a step thousands of times, and what has deadlines for a real processor. The contract covers the loop.
-slow=(driver:: ucx::tests ::models:: proto::connection _under_load shm::tests::processes tcp::tests::edges never_split_a_frame
+slow=(driver:: ucx::tests ::models:: two_connections_lose wait:: _under_load shm::tests::processes tcp::tests::edges never_split_a_frame
     records_with_almost_no_data)
 # The emulator needs mappings of its own, and these take all.
 slow+=(with_the_last_mappings cannot_be_unmapped)
+emulate ucrpc_proto "${slow[@]/#/--skip=}"
 emulate ucrpc_transport "${slow[@]/#/--skip=}"
 
 promises() { # BACKEND CASE...

@@ -6,7 +6,9 @@
 # also optimise its unit tests, and would slow down each rebuild of a developer.
 case "${CARGO_CRATE_NAME:-} $*" in
 *opt-level=* | *debug-assertions=*) ;;
-"ucrpc_transport "*"--crate-type lib "*) set -- "$@" -C opt-level=1 -C debug-assertions=on -C codegen-units=1 ;;
+"ucrpc_proto "*"--crate-type lib "* | "ucrpc_transport "*"--crate-type lib "*)
+    set -- "$@" -C opt-level=1 -C debug-assertions=on -C codegen-units=1
+    ;;
 esac
 
 exec clippy-driver "$@" -D warnings

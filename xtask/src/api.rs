@@ -34,6 +34,7 @@ const LIBRARIES: &[(&str, &str, &str)] = &[
     ("ucrpc_http", "ucrpc-http", "http"),
     ("ucrpc_names", "ucrpc-names", "names"),
     ("ucrpc_net", "ucrpc-net", "net"),
+    ("ucrpc_proto", "ucrpc-proto", "transport/proto"),
     ("ucrpc_rpc", "ucrpc-rpc", "rpc"),
     ("ucrpc_tonic", "ucrpc-tonic", "tonic"),
     ("ucrpc_transport", "ucrpc-transport", "transport"),

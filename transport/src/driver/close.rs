@@ -8,6 +8,7 @@ use crate::{
         conn::{Conn, State, idle},
         core::Core,
     },
+    error::ErrorKindExt,
     event::{
         pipe::{PipeState, ReadyPipe},
         poller::{Edge, Key},

@@ -51,7 +51,7 @@ pub(crate) struct ConnCore {
     pub(crate) queue: Receiver<Outgoing>,
     pub(crate) deliver: Sender<Frame>,
     pub(crate) config: ConnectionConfig,
-    pub(crate) proto: Connection,
+    pub(crate) proto: Connection<Frame>,
     /// How many consumed frames and bytes `proto` knows about.
     known: (u64, u64),
     next_pending: u32,
@@ -91,7 +91,7 @@ impl ConnCore {
     }
 
     pub(crate) fn new(half: DriverHalf, now: Instant) -> Self {
-        let proto = Connection::new(&half.config, now);
+        let proto = Connection::new(&half.config.protocol_settings(), now);
         Self {
             key: Key { index: 0, generation: 0 },
             shared: half.shared,

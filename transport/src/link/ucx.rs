@@ -20,6 +20,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
     Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    error::ErrorKindExt,
     event::poller::{Edge, Key},
     link::{
         Backend,

@@ -12,6 +12,7 @@ use std::{
 use super::{setup::Cx, socket::Socket};
 use crate::{
     Address, Error, ErrorKind, Result,
+    error::ErrorExt,
     link::io::Io,
     shared::listener,
     tcp::{self, SocketOptions},

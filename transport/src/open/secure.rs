@@ -5,6 +5,7 @@ use std::{net::Shutdown, sync::Arc, time::Duration};
 use super::{handshake::Handshake, setup::Cx, socket::Socket};
 use crate::{
     Error, ErrorKind, Result,
+    error::ErrorExt,
     framing::Framer,
     link::io::Io,
     tls::{Established, Session, Tls},

@@ -13,7 +13,7 @@ use once_cell::race::OnceBox;
 use crate::{
     FallbackReason,
     config::{DispatcherConfig, Lanes},
-    key::{ClusterKey, LEN},
+    proto::auth::{ClusterKey, LEN},
     ucx,
 };
 

@@ -7,7 +7,9 @@ use super::{
     sleep::{Caller, News, Sleeper},
     words::{Mine, Theirs, Word},
 };
-use crate::queue::primitive::{Arc, AtomicU64, Condvar, Mutex, Ordering, UnsafeCell, fence, model, thread};
+use ucrpc_proto::__private::queue::primitive::{
+    Arc, AtomicU64, Condvar, Mutex, Ordering, UnsafeCell, fence, model, thread,
+};
 
 /// One side's segment, with a ring for two records of one word. Without `FENCED`, it has a defect that the models must find.
 struct Segment<const FENCED: bool> {

@@ -9,6 +9,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 use super::{SocketOptions, Stream};
 use crate::{
     config::MakeSocket,
+    error::ErrorExt,
     error::{Error, ErrorKind, Result},
     memory::fork::Uninherited,
 };

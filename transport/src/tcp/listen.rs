@@ -24,9 +24,12 @@ use super::{
     dial::{new_socket, shown},
     retry,
 };
-use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Mutex;
 use crate::memory::fork::Uninherited;
+use crate::{
+    error::ErrorExt,
+    error::{Error, ErrorKind, Result},
+};
 
 /// Errors from accept(2) that concern only the first client in the queue. The next client may be fine.
 const PEERS_OWN: [Errno; 11] = [

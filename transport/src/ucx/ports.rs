@@ -16,7 +16,7 @@ use super::{
     conf::Written,
     gids::{self, PortAddress},
 };
-use crate::{error::FallbackReason, lock::Mutex};
+use crate::{error::FallbackReason, error::FallbackReasonExt, lock::Mutex};
 
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 pub(super) const FRESH: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use super::{
     gids::{self, GidKind, PortAddress, line},
     ports::{FRESH, States},
 };
-use crate::{error::FallbackReason, lock::Mutex, memory::per_process::PerProcess};
+use crate::{error::FallbackReason, error::FallbackReasonExt, lock::Mutex, memory::per_process::PerProcess};
 
 #[derive(Debug)]
 pub(crate) struct UsablePort {

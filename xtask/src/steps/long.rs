@@ -27,7 +27,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "loom",
         about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
         // The models spend their time in loom. Optimising the other crates would take longer than it saves.
-        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib \
+        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
                    --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
                    --config profile.dev.debug-assertions=false -- queue::models:: shm::models::"],
         ..STEP
@@ -238,7 +238,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the queues and the rings of shared memory under AddressSanitizer and ThreadSanitizer",
         lines: &[
             "sh xtask/scripts/asan.sh cargo test --workspace --lib -- queue:: memory::spare:: shm::",
-            "sh xtask/scripts/tsan.sh cargo test -p ucrpc-transport --lib -- queue:: memory::spare::",
+            "sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::",
         ],
         ..STEP
     },
@@ -263,7 +263,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the queues under Miri, with eight schedules",
         needs: &[MIRI],
         lines: &["MIRIFLAGS='-Zmiri-strict-provenance -Zmiri-disable-isolation -Zmiri-many-seeds=0..8' \
-                  cargo +nightly miri test -p ucrpc-transport --lib -- queue:: memory::spare::"],
+                  cargo +nightly miri test -p ucrpc-proto --lib -- queue:: spare::"],
         ..STEP
     },
 ];

@@ -3,6 +3,7 @@
 use super::{Agreed, Negotiation};
 use crate::{
     Address, FallbackReason,
+    error::FallbackReasonExt,
     link::{
         Link,
         tcp::{TcpLink, answers::Answers},

@@ -19,6 +19,7 @@ use super::{Challenged, Negotiation, Next, Owed, Proving, Shown, Stage, Starting
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     config::Lanes,
+    error::FallbackReasonExt,
     link::ucx::pairing::NoEndpoint,
     open::{
         endpoint::{connect, connect_back, start_timeout, unusable},

@@ -55,7 +55,7 @@ impl Negotiation {
             counts_from += before * SLOW_PROOF - config.prove_timeout;
         }
 
-        let silence = Some(Silence::new(config, terms.supported_features, counts_from));
+        let silence = Some(Silence::new(config.handshake_timeouts(), terms.supported_features, counts_from));
         let until = last_call(cx).map(|at| at.max(cx.io.after(config.prove_timeout)));
         self.send_proof(cx, Proving { ep, terms, started: cx.io.now, silence, until, has_prove: false }, Kind::Prove)
     }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::{Opening, State};
 use crate::{
     Error, ErrorKind, Result,
+    error::ErrorExt,
     link::{core::ConnCore, io::Io},
     open::{
         negotiation::{Negotiation, Stage},

@@ -8,6 +8,7 @@ use std::mem;
 use super::{Opening, Slow, State};
 use crate::{
     Error, Result,
+    error::ErrorExt,
     link::{core::ConnCore, io::Io},
     open::{negotiation::Stage, opened::Step, secure::Securing, setup::Role},
 };

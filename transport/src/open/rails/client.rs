@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
+    error::FallbackReasonExt,
     link::ucx::pairing::NoEndpoint,
     lock::Mutex,
     memory::per_process::PerProcess,
@@ -267,7 +268,8 @@ impl Client {
             Ok(ep) => {
                 let prover = Prover::new(ep, Terms::from(accept), self.attempts);
                 let result = prover.send(cx.io, Bytes::new());
-                let silence = Silence::new(&cx.core.config, accept.supported_features, Instant::now());
+                let silence =
+                    Silence::new(cx.core.config.handshake_timeouts(), accept.supported_features, Instant::now());
                 self.state = State::Proving { prover, sent: Bytes::new(), silence };
                 result.map_err(|error| self.on_error(&error))?;
             }
@@ -314,7 +316,7 @@ impl Client {
         prover.step = step;
         *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
         let result = prover.send(cx.io, sent.clone());
-        *silence = Silence::new(&cx.core.config, prover.terms.supported_features, Instant::now());
+        *silence = Silence::new(cx.core.config.handshake_timeouts(), prover.terms.supported_features, Instant::now());
         result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
     }
 

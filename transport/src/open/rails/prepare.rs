@@ -16,6 +16,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use super::job::Job;
 use crate::{
     FallbackReason,
+    error::FallbackReasonExt,
     open::{endpoint::start_timeout, setup::Cx, terms::ucx_info},
     proto::{
         hello::{UcxInfo, rails::Obstacle},

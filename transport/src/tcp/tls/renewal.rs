@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     Error, ErrorKind, Result,
+    error::ErrorExt,
     lock::Mutex,
     tls::{Keys, Session},
 };

@@ -1,0 +1,37 @@
+//! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
+
+macro_rules! export {
+    ($($module:ident)*) => {$(
+        pub mod $module {
+            pub use crate::$module::*;
+        }
+    )*};
+}
+
+export! {
+    allowance
+    auth
+    connection
+    control
+    credit
+    curve
+    error
+    header
+    hello
+    idle
+    lifecycle
+    liveness
+    negotiate
+    order
+    overtime
+    part
+    pause
+    places
+    queue
+    rails
+    retry
+    silence
+    spare
+    unfinished
+    wait
+}

@@ -1,0 +1,81 @@
+//! The parts of ucrpc's transport that do no I/O: its protocol, its policies and its lock-free queues.
+//!
+//! Programs depend on `ucrpc`, which re-exports the types of this page. All else is private to ucrpc's crates.
+//!
+//! This crate owns no descriptor, reads no clock and never calls UCX. The time is an argument called `now`, input arrives through
+//! `on_*` methods, and output is returned. So every rule can be tested without a socket, and every decoder can be fuzzed.
+//!
+//! | module | job |
+//! |---|---|
+//! | `header` | the header of every native frame, and the prefix that delimits frames on a byte stream |
+//! | `part` | one body in several active messages |
+//! | `control` | the payloads of control frames |
+//! | `curve` | the header of Curve's UCX messages (`ucx+cm://`) |
+//! | `hello` | the negotiation messages |
+//! | `auth` | the proof of a common cluster key |
+//! | `negotiate` | which transport two sides take, and why not the other |
+//! | `rails` | which RDMA ports a connection takes, and how they are proved |
+//! | `silence` | when an unanswered proof counts against its path |
+//! | `places` | how many proofs a server runs at once |
+//! | `connection` | the state of one connection: the four rules below, together |
+//! | `credit` | how much may be in flight |
+//! | `allowance` | one check of credit and order for the frames that arrive together |
+//! | `order` | delivery in send order when frames complete out of order |
+//! | `liveness` | whether the peer still answers |
+//! | `lifecycle` | closing without losing what was sent |
+//! | `retry` | when a channel tries a better transport again |
+//! | `wait`, `idle`, `overtime` | when a waiting thread spins, and when it sleeps |
+//! | `queue` | the queues between threads |
+#![deny(unsafe_code)]
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods))]
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "only the clock makes a first `Instant`"))]
+#![allow(missing_docs, clippy::new_without_default, reason = "most items are `pub` only for the transport")]
+
+#[doc(hidden)]
+pub mod __private;
+mod allowance;
+mod auth;
+mod config;
+mod connection;
+mod control;
+mod credit;
+mod curve;
+mod error;
+mod header;
+mod hello;
+mod idle;
+mod key;
+mod lifecycle;
+mod liveness;
+mod negotiate;
+mod order;
+mod overtime;
+mod part;
+mod pause;
+mod places;
+#[allow(unsafe_code, reason = "lock-free nodes")]
+mod queue;
+mod rails;
+mod retry;
+mod silence;
+#[allow(unsafe_code, reason = "memory that is used again")]
+mod spare;
+mod text;
+mod unfinished;
+mod violation;
+mod wait;
+
+pub use config::{Keepalive, Lanes};
+pub use error::{Error, ErrorKind, FallbackReason, Result};
+pub use key::ClusterKey;
+
+/// The test kit depends on this crate, which therefore takes only this file of it.
+#[cfg(test)]
+#[path = "../../../tests/kit/src"]
+#[allow(unreachable_pub, dead_code, reason = "it is a part of a library")]
+mod testkit {
+    pub mod hosts;
+}
+
+#[cfg(test)]
+mod tests;

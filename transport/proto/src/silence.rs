@@ -1,0 +1,152 @@
+//! Decides when an unanswered step of a proof counts against its path.
+//!
+//! A busy or paused server is as silent as a broken path. So the client waits in rounds, each of which ends with a Ping on the socket
+//! and the server's Pong. The time in which a Ping is unanswered does not count. Servers up to 0.1.2 take no Ping in a handshake, so
+//! with them all time counts.
+
+use std::time::{Duration, Instant};
+
+/// The feature of a side that answers a Ping during a proof, and names its process.
+pub const FEATURE: u64 = 512;
+
+/// UCX needs several round trips to connect two endpoints, and each waits for a turn of both dispatchers. So many rounds show that
+/// they have had those turns.
+const ROUNDS: u32 = 8;
+
+/// A longer timeout could overflow the clock.
+const LONGEST: Duration = Duration::from_secs(1 << 30);
+
+/// How long one proof may take, and how long the whole handshake.
+#[derive(Debug, Clone, Copy)]
+pub struct Timeouts {
+    pub prove: Duration,
+    pub connect: Duration,
+}
+
+impl Timeouts {
+    pub const DEFAULT: Self = Self { prove: Duration::from_secs(2), connect: Duration::from_secs(5) };
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    Wait,
+    /// Send a Ping.
+    Ask,
+    /// The path does not work.
+    Lost,
+    /// The endpoint has failed, perhaps only because a side has not run.
+    Excused,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Silence {
+    timeout: Duration,
+    /// The length of a round. `None` if the server takes no Ping.
+    round: Option<Duration>,
+    rounds_over: u32,
+    /// When the wait of the current round ends.
+    due: Instant,
+    is_asking: bool,
+    /// A Pong has been late by more than the timeout.
+    has_paused: bool,
+    /// The round in which the endpoint has failed.
+    failed_in: Option<u32>,
+}
+
+impl Silence {
+    pub fn new(timeouts: Timeouts, server_features: u64, now: Instant) -> Self {
+        let timeout = timeouts.prove.min(LONGEST);
+        let round = (timeout.min(timeouts.connect / 2) / ROUNDS).max(Duration::from_millis(1));
+        let round = (server_features & FEATURE != 0).then_some(round);
+        let due = now + round.unwrap_or(timeout);
+        Self { timeout, round, rounds_over: 0, due, is_asking: false, has_paused: false, failed_in: None }
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        (!self.is_asking).then_some(self.due)
+    }
+
+    /// Call this at the deadline, and after each other event.
+    pub fn poll(&mut self, now: Instant) -> Verdict {
+        let Some(round) = self.round else {
+            return if self.has_failed() || now >= self.due { Verdict::Lost } else { Verdict::Wait };
+        };
+
+        match self.failed_in {
+            Some(_) if self.has_paused => Verdict::Excused,
+            // A server that has ended fails its endpoints too, and may have sent one Pong before.
+            Some(failed_in) if self.rounds_over >= failed_in + 2 => Verdict::Lost,
+            None if round * self.rounds_over >= self.timeout => Verdict::Lost,
+            _ if self.is_asking => Verdict::Wait,
+            None if now < self.due => Verdict::Wait,
+            _ => {
+                self.is_asking = true;
+                Verdict::Ask
+            }
+        }
+    }
+
+    pub fn on_pong(&mut self, now: Instant) {
+        let (Some(round), true) = (self.round, self.is_asking) else { return };
+        self.has_paused |= now > self.due + self.timeout;
+        self.rounds_over += 1;
+        self.is_asking = false;
+        self.due = now + round;
+    }
+
+    /// One side's UCX has given the endpoint up.
+    pub fn on_failure(&mut self) {
+        self.failed_in.get_or_insert(self.rounds_over);
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.failed_in.is_some()
+    }
+
+    /// Returns true if the silence so far may count against the path, in a handshake that cannot wait for the verdict.
+    pub fn is_evidence(&self) -> bool {
+        self.round.is_none() || self.rounds_over >= ROUNDS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The verdict and its time in milliseconds, if the server answers no Ping before `resumes`.
+    fn judge(features: u64, resumes: u64, fails: Option<u64>) -> (Verdict, u64) {
+        let start = Instant::now();
+        let mut silence = Silence::new(Timeouts::DEFAULT, features, start);
+
+        for millis in 0.. {
+            let now = start + Duration::from_millis(millis);
+            if millis >= resumes {
+                silence.on_pong(now);
+            }
+            if fails == Some(millis) {
+                silence.on_failure();
+            }
+            match silence.poll(now) {
+                Verdict::Wait => {}
+                Verdict::Ask => assert_eq!(features, FEATURE),
+                verdict => return (verdict, millis),
+            }
+        }
+        unreachable!()
+    }
+
+    #[test]
+    fn only_the_time_in_which_the_server_answers_counts() {
+        assert_eq!(judge(FEATURE, 0, None), (Verdict::Lost, 2008));
+        assert_eq!(judge(FEATURE, 60_000, None), (Verdict::Lost, 61_757));
+        assert_eq!(judge(0, 60_000, None), (Verdict::Lost, 2000));
+    }
+
+    #[test]
+    fn a_failed_endpoint_counts_if_the_server_has_run_and_still_runs() {
+        assert_eq!(judge(FEATURE, 0, Some(100)), (Verdict::Lost, 102));
+        assert_eq!(judge(FEATURE, 60_000, Some(30_000)), (Verdict::Excused, 60_000));
+        assert_eq!(judge(FEATURE, 60_000, Some(60_100)), (Verdict::Excused, 60_100));
+        assert_eq!(judge(0, 0, Some(100)), (Verdict::Lost, 100));
+    }
+}
