@@ -1,6 +1,7 @@
 #!/bin/sh
 # build.sh FOLDER: builds FOLDER/libcard.so and the card's own test FOLDER/check, unless they are newer than all sources.
 # CARD_INCLUDE names the folder with infiniband/verbs.h, if the compiler does not find that. CI sets CARD_DENY_WARNINGS.
+# With CARD_MODEL=connectx, the library is a ConnectX.
 set -eu
 here=$(dirname "$0")
 if [ -e "$1/check" ] && [ -z "$(find "$here" -newer "$1/check")" ]; then exit; fi
@@ -16,7 +17,9 @@ compile() {
 mkdir -p "$1"
 work=$(mktemp -d "$1/building.XXXXXX")
 trap 'rm -r "$work"' EXIT
-compile -shared -fPIC -fvisibility=hidden "$here/common.c" "$here/counts.c" "$here"/verbs/*.c "$here"/host/*.c \
-    -ldl -Wl,-soname,libcard.so -o "$work/libcard.so"
+folder=$1
+set -- "$here/common.c" "$here/counts.c" "$here"/verbs/*.c "$here"/host/*.c
+if [ "${CARD_MODEL:-}" = connectx ]; then set -- "$@" "$here"/connectx/*.c -fno-strict-aliasing; fi
+compile -shared -fPIC -fvisibility=hidden "$@" -ldl -Wl,-soname,libcard.so -o "$work/libcard.so"
 compile "$here/check.c" "$work/libcard.so" -o "$work/check"
-mv "$work/libcard.so" "$work/check" "$1"
+mv "$work/libcard.so" "$work/check" "$folder"

@@ -10,6 +10,10 @@
 
 // Marks a function that takes the place of another library's. All others are hidden.
 #define EXPORT __attribute__((visibility("default")))
+// The same for a function of which connectx/ has its own version.
+#define DEFAULT EXPORT __attribute__((weak))
+// Exports a function under a name of libibverbs, unless connectx/ has its own version. That can still call this one.
+#define DEFAULT_ALIAS(name, function) DEFAULT __typeof__(function) name __attribute__((alias(#function)))
 #define PRINTF_LIKE(position) __attribute__((format(printf, position, position + 1)))
 
 #define MIN(a, b) ((a) < (b) ? (a) : (b))

@@ -15,6 +15,7 @@ const char *const count_names[COUNT_KINDS] = {
     [READ_BYTES] = "read_bytes",
     [WRITTEN_BYTES] = "written_bytes",
     [REGISTRATIONS] = "registrations",
+    [COMMANDS] = "firmware_commands",
     [PINNED_BYTES] = "pinned_bytes",
     [QUEUE_PAIRS] = "queue_pairs",
     [EVENTS] = "events",

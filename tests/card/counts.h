@@ -14,6 +14,7 @@ enum count {
     READ_BYTES,    // Their bytes.
     WRITTEN_BYTES, // The bytes of the RDMA writes that this side has posted.
     REGISTRATIONS, // Registrations so far.
+    COMMANDS,      // Commands to the firmware, which make, change and destroy keys and queues. On hardware, each blocks its thread.
     PINNED_BYTES,  // What registrations and queues pin now.
     QUEUE_PAIRS,   // Those that exist now.
     EVENTS,        // Completion events that were taken.

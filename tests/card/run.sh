@@ -1,9 +1,10 @@
 #!/bin/sh
 # run.sh FOLDER CARDS COMMAND...: builds the simulated card in FOLDER, and runs a command on a host with so many of them.
 # `cargo xtask card` calls this. It exits with the command's code, or with 1 if that is 0 and the card has reported a fault.
+# With CARD_MODEL=connectx, the cards are of that kind.
 set -eu
 here=$(dirname "$0")
-CARD_BUILD=$1 cards=$2
+CARD_BUILD=$1${CARD_MODEL:+/$CARD_MODEL} cards=$2
 shift 2
 sh "$here/build.sh" "$CARD_BUILD"
 

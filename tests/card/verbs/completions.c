@@ -4,15 +4,12 @@
 #include "lane.h"
 #include "objects.h"
 
-EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void *user, struct ibv_comp_channel *channel,
-                                    int vector) {
-    size_t pinned = ring_len(size + 1) * COMPLETION_BYTES;
+struct ibv_cq *create_completion_queue(struct ibv_context *context, int size, struct ibv_comp_channel *channel, size_t pinned) {
     if (!pin(context, pinned)) return NULL;
     uint32_t number = take_number(&fabric->inboxes_made, MOST_INBOXES, "completion queues");
 
     struct completion_queue *queue = allocate(sizeof *queue);
-    queue->verbs =
-        (struct ibv_cq){.context = context, .channel = channel, .cq_context = user, .handle = number, .cqe = size};
+    queue->verbs = (struct ibv_cq){.context = context, .channel = channel, .handle = number, .cqe = size};
     pthread_mutex_init(&queue->lock, NULL);
     queue->inbox = &fabric->inboxes[number];
     queue->event_due = NEVER;
@@ -22,7 +19,15 @@ EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void 
     return &queue->verbs;
 }
 
-EXPORT int ibv_destroy_cq(struct ibv_cq *verbs) {
+EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void *user, struct ibv_comp_channel *channel,
+                                    int vector) {
+    firmware_command(context);
+    struct ibv_cq *queue = create_completion_queue(context, size, channel, ring_len(size + 1) * COMPLETION_BYTES);
+    if (queue) queue->cq_context = user;
+    return queue;
+}
+
+void destroy_completion_queue(struct ibv_cq *verbs) {
     struct completion_queue *queue = (struct completion_queue *)verbs;
     if (verbs->channel) leave_channel(queue);
 
@@ -33,6 +38,11 @@ EXPORT int ibv_destroy_cq(struct ibv_cq *verbs) {
     }
     unpin(verbs->context, queue->pinned);
     free(queue);
+}
+
+DEFAULT int ibv_destroy_cq(struct ibv_cq *queue) {
+    firmware_command(queue->context);
+    destroy_completion_queue(queue);
     return 0;
 }
 

@@ -20,6 +20,7 @@
 enum { MOST_CARDS = 32 };
 static struct card cards[MOST_CARDS];
 static int card_count;
+static uint64_t command_microseconds;
 
 struct line {
     char text[IBV_SYSFS_NAME_MAX];
@@ -89,6 +90,7 @@ static void find_card(int index) {
 
 static void start(void) {
     join_fabric();
+    command_microseconds = setting("CARD_COMMAND_US", 0);
     for (int index = 0; index < MOST_CARDS; index++) find_card(index);
 }
 
@@ -114,7 +116,15 @@ EXPORT __be64 ibv_get_device_guid(struct ibv_device *device) {
     return htobe64(((struct card *)device)->number + 1);
 }
 
-EXPORT struct ibv_context *ibv_open_device(struct ibv_device *device) {
+void firmware_command(struct ibv_context *context) {
+    count(card_of(context)->counts, COMMANDS, 1);
+    if (command_microseconds) usleep(command_microseconds);
+}
+
+// libibverbs looks for the table of extended verbs before a context. Only a ConnectX fills it.
+enum { EXTENSION_BYTES = offsetof(struct verbs_context, context) };
+
+struct ibv_context *open_device(struct ibv_device *device) {
     publish_own_counts();
 
     int events = eventfd(0, EFD_CLOEXEC | EFD_SEMAPHORE);
@@ -127,7 +137,8 @@ EXPORT struct ibv_context *ibv_open_device(struct ibv_device *device) {
     // Each wake-up that a peer has not read yet counts against this buffer. Linux grants room for over 500.
     setsockopt(ringer, SOL_SOCKET, SO_SNDBUF, &(int){INT_MAX / 2}, sizeof(int));
 
-    struct context *context = allocate(sizeof *context);
+    char *extension = allocate(EXTENSION_BYTES + sizeof(struct context));
+    struct context *context = (struct context *)(extension + EXTENSION_BYTES);
     context->verbs = (struct ibv_context){.device = device, .cmd_fd = -1, .async_fd = events, .num_comp_vectors = 1};
     context->verbs.ops = (struct ibv_context_ops){
         .poll_cq = poll_completions,
@@ -141,11 +152,12 @@ EXPORT struct ibv_context *ibv_open_device(struct ibv_device *device) {
     pthread_cond_init(&context->acknowledged, NULL);
     return &context->verbs;
 }
+DEFAULT_ALIAS(ibv_open_device, open_device);
 
 EXPORT int ibv_close_device(struct ibv_context *verbs) {
     close(((struct context *)verbs)->ringer);
     close(verbs->async_fd);
-    free(verbs);
+    free((char *)verbs - EXTENSION_BYTES);
     return 0;
 }
 
@@ -217,6 +229,7 @@ EXPORT struct ibv_ah *ibv_create_ah(struct ibv_pd *domain, struct ibv_ah_attr *a
     struct address *address = allocate(sizeof *address);
     *address = (struct address){.verbs = {.context = domain->context, .pd = domain}, .gid = attributes->grh.dgid};
     address->lid = attributes->dlid;
+    address->is_global = attributes->is_global;
     return &address->verbs;
 }
 

@@ -27,15 +27,20 @@ EXPORT int ibv_dealloc_pd(struct ibv_pd *domain) {
     return 0;
 }
 
-// As on NVIDIA's cards, the lowest byte of a key is no part of its index.
-static struct registration *slot_of(uint32_t key) {
+struct registration *slot_of(uint32_t key) {
     return &fabric->registrations[(key >> 8) % MOST_KEYS];
 }
 
-static uint32_t take_key(void) {
+void end_key(uint32_t key) {
+    slot_of(key)->key = 0;
+}
+
+uint32_t take_key(uint8_t tag, struct grant grant) {
     for (int tries = 0; tries < MOST_KEYS; tries++) {
-        uint32_t key = ++fabric->keys_made << 8 | 1, free_slot = 0;
-        if (atomic_compare_exchange_strong(&slot_of(key)->key, &free_slot, key)) return key;
+        uint32_t index = ++fabric->keys_made << 8, key = index | tag, free_slot = 0;
+        if (!index || !atomic_compare_exchange_strong(&slot_of(key)->key, &free_slot, key)) continue;
+        slot_of(key)->grant = grant;
+        return key;
     }
     die("there can be only %d registrations at once", MOST_KEYS);
 }
@@ -90,13 +95,8 @@ EXPORT struct ibv_mr *ibv_reg_mr_iova2(struct ibv_pd *domain, void *start, size_
         return refuse(EFAULT);
     }
     count(card->counts, REGISTRATIONS, 1);
-
-    uint32_t key = take_key();
-    struct registration *slot = slot_of(key);
-    slot->domain = domain->handle;
-    slot->access = access;
-    slot->start = iova;
-    slot->len = len;
+    firmware_command(domain->context);
+    uint32_t key = take_key(USUAL_TAG, (struct grant){.domain = domain->handle, .access = access, .start = iova, .len = len});
 
     struct ibv_mr *region = allocate(sizeof *region);
     *region = (struct ibv_mr){
@@ -109,8 +109,10 @@ EXPORT struct ibv_mr *ibv_reg_mr(struct ibv_pd *domain, void *start, size_t len,
 }
 
 EXPORT int ibv_dereg_mr(struct ibv_mr *region) {
-    slot_of(region->lkey)->key = 0;
-    unpin(region->context, pages_of(region->addr, region->length).len);
+    firmware_command(region->context);
+    end_key(region->lkey);
+    // A device's own memory has no address, and pins nothing.
+    if (region->addr) unpin(region->context, pages_of(region->addr, region->length).len);
     free(region);
     return 0;
 }
@@ -120,9 +122,10 @@ bool key_allows(uint32_t domain, struct ibv_sge memory, uint32_t access) {
     if (!memory.length) return true;
 
     struct registration *slot = slot_of(memory.lkey);
-    bool is_inside = memory.addr >= slot->start && memory.length <= slot->len &&
-                     memory.addr - slot->start <= slot->len - memory.length;
-    return slot->key == memory.lkey && slot->domain == domain && (slot->access & access) == access && is_inside;
+    struct grant *grant = &slot->grant;
+    bool is_inside = memory.addr >= grant->start && memory.length <= grant->len &&
+                     memory.addr - grant->start <= grant->len - memory.length;
+    return slot->key == memory.lkey && grant->domain == domain && (grant->access & access) == access && is_inside;
 }
 
 void report_dead_key(struct card *card, struct ibv_sge memory, const char *use) {

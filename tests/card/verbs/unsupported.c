@@ -34,13 +34,13 @@ EXPORT struct ibv_mr *ibv_reg_dmabuf_mr(struct ibv_pd *domain, uint64_t offset, 
     return NULL;
 }
 
-// The card is none of NVIDIA's, and no EFA.
+// The plain card is none of NVIDIA's, and no EFA.
 
-EXPORT bool mlx5dv_is_supported(struct ibv_device *device) {
+DEFAULT bool mlx5dv_is_supported(struct ibv_device *device) {
     return false;
 }
 
-EXPORT struct ibv_context *mlx5dv_open_device(struct ibv_device *device, void *attributes) {
+DEFAULT struct ibv_context *mlx5dv_open_device(struct ibv_device *device, void *attributes) {
     errno = EOPNOTSUPP;
     return NULL;
 }
