@@ -112,11 +112,19 @@ impl Imports {
             // A method may have the name of something that the file re-exports, so imports come first.
             let imported = |name: &str| file.uses.iter().filter(|import| import.name == name).find_map(follow);
             // What a file re-exports from another crate is that file's own. But `ucrpc-proto` is below all files.
-            let adopts = |import: &Use| import.name == *name && !import.path.iter().any(|part| part == "ucrpc_proto");
+            let adopts = |import: &Use| import.name == *name && !self.is_of_proto(import);
             let is_own = file.items.contains(name) || file.uses.iter().any(adopts);
             return imported(name).or_else(|| is_own.then_some(module)).or_else(|| imported("*"));
         }
         self.files.get_key_value(&at).map(|(module, _)| module)
+    }
+
+    /// Whether the name comes from `ucrpc-proto`, perhaps through other files.
+    fn is_of_proto(&self, import: &Use) -> bool {
+        let Some((name, module)) = import.path.split_last() else { return false };
+        let mut there = self.files.get(module).into_iter().flat_map(|file| &file.uses);
+        module.iter().any(|part| part == "ucrpc_proto")
+            || there.any(|next| next.name == *name && next.path != import.path && self.is_of_proto(next))
     }
 
     /// Sets of files that all use each other, directly or not: the largest first.
