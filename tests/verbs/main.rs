@@ -10,6 +10,7 @@ mod costs;
 mod counts;
 mod hosts;
 mod paths;
+mod stalls;
 mod store;
 mod waiting;
 
@@ -24,9 +25,17 @@ fn main() -> ExitCode {
 
 fn trials() -> Vec<Trial> {
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
-    let all = [bulk::trials(), checks::trials(), costs::trials(), hosts::trials(), paths::trials(), waiting::trials()]
-        .into_iter()
-        .flatten();
+    let all = [
+        bulk::trials(),
+        checks::trials(),
+        costs::trials(),
+        hosts::trials(),
+        paths::trials(),
+        stalls::trials(),
+        waiting::trials(),
+    ]
+    .into_iter()
+    .flatten();
     all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
 }
 
@@ -39,6 +48,8 @@ fn run(group: &str, case: &str) {
         "paths" => paths::run(case),
         "paths-client" => runtime.block_on(paths::run_client(case)),
         "paths-server" => runtime.block_on(paths::serve()),
+        "stalls" => stalls::run(),
+        "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),
         "store" => runtime.block_on(store::serve()),
         _ => panic!("there is no group {group}"),

@@ -163,7 +163,13 @@ impl CmLink {
 
     fn say(&mut self, core: &ConnCore, io: &mut Io, command: Command, content: &[u8]) -> Result<()> {
         let header = self.header(command);
-        self.copy(core, io, header, [content, &[]], None)
+        if content == GOODBYE.to_le_bytes() {
+            return self.copy(core, io, header, [content, &[]], None);
+        }
+
+        // A heartbeat waits for no other thread. The peer orders messages by their numbers.
+        let send = |worker: &mut Worker, token| worker.send_ahead(self.ep, &header.encode(), [content, &[]], token);
+        start_send(core, io, self.ep, None, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 
     pub(crate) fn on_sent(&mut self, token: u64) {

@@ -39,7 +39,7 @@ use crate::{
     plan::{FetchReply, PendingId},
     proto::{
         self, control,
-        header::{FrameHeader, Kind},
+        header::{FrameHeader, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
         part,
     },
@@ -192,6 +192,17 @@ impl UcxLink {
         self.inflight > 0 || self.fetches > 0 || self.numbering.proto.in_flight_bytes() > BUSY
     }
 
+    /// Sends a PONG, which waits for no other thread. It may wait inside UCX for room in the queue pair, but then the peer hears the
+    /// messages before it unless the path is broken. A PONG on the control socket would hide that fault.
+    fn pong(&mut self, core: &ConnCore, io: &mut Io, header: &FrameHeader, id: &[u8]) -> Result<()> {
+        let mut bytes = [0; MAX_HEADER];
+        let len = header.encode(&mut bytes);
+        core.shared.counters.ucx_messages_sent.add(1);
+
+        let send = |worker: &mut Worker, token| worker.send_ahead(self.ep, &bytes[..len], [id, &[]], token);
+        start_send(core, io, self.ep, None, send).map(|token| self.inflight += u32::from(token.is_some()))
+    }
+
     /// Reads the control socket. It may bring a late READY, PINGs, or its end.
     fn read_control(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         (self.unread, core.is_unsettled) = (false, true);
@@ -270,6 +281,9 @@ impl Backend for UcxLink {
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
         if self.inflight > MAX_INFLIGHT + MAX_UNREAD_CONTROL {
             return Err(Error::new(ErrorKind::Limit, "the peer does not take the answers that it asks for"));
+        }
+        if header.kind == Kind::Pong {
+            return self.pong(core, io, &header, payload);
         }
         self.copy(core, io, &header, [payload, &[]], None)
     }

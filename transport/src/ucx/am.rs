@@ -46,7 +46,18 @@ impl Worker {
         if self.deferred.has(ep) {
             return self.defer(ep, header, Data::Copied(parts.concat()), token);
         }
+        self.send_ahead(ep, header, parts, token)
+    }
 
+    /// Does the same, but overtakes the endpoint's [deferred](super::deferred) sends.
+    #[inline(always)]
+    pub(crate) fn send_ahead(
+        &mut self,
+        ep: EndpointId,
+        header: &[u8],
+        parts: [&[u8]; 2],
+        token: u64,
+    ) -> Result<Sent, Error> {
         let (target, op) = self.begin(ep, header, token)?;
         // SAFETY: the operation is unused until UCX gets it.
         let ours = unsafe { &mut *op.as_ptr() };

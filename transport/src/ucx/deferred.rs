@@ -1,5 +1,7 @@
 //! Sends that wait for the registration of their memory ([`super::readable`]), and the later sends of their endpoints, which must
 //! not overtake them. Each counts as a send in progress, so the limits of its connection apply.
+//!
+//! Only heartbeats pass them. A registration can take seconds, and the peer would take that silence for a broken path.
 
 use std::collections::{HashMap, VecDeque};
 

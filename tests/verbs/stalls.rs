@@ -1,0 +1,147 @@
+//! Stalls each kind of background thread beyond the keepalive's deadline. Calls may only be late, and their connections stay.
+
+#![allow(unsafe_code, reason = "it replaces a function of the C library")]
+
+use std::{
+    ffi::{CStr, c_char, c_int},
+    sync::{Mutex, OnceLock},
+    time::{Duration, Instant},
+};
+
+use libtest_mimic::Trial;
+use testkit::{
+    certs::Authority,
+    child::{self, Peer},
+    wait::{holds, until},
+};
+use ucrpc::{CallContext, Channel, ChannelBuilder, CompressType, Server, ServerBuilder, Status, Tls};
+
+use crate::store::{
+    self, EchoRequest, EchoResponse, PATIENCE, RETURN,
+    echo_client::EchoClient,
+    echo_server::{Echo, EchoServer},
+    request,
+};
+
+/// The kinds of thread, by the connection that needs them.
+const OVER_RDMA: [&str; 7] = ["pin", "memory", "ucx-start", "rails", "worker", "watchdog", "unpack"];
+const OVER_TLS: [&str; 5] = ["tls", "resolve", "names", "side", "cl-side"];
+
+const STALL: Duration = Duration::from_millis(3200);
+
+/// How the names of the stalled threads begin.
+static STALLED: OnceLock<String> = OnceLock::new();
+/// When they go on. The first of them to start sets this.
+static STALLED_UNTIL: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// Rust calls this on each new thread that has a name, before the thread does its work.
+// SAFETY: it has the signature of the function that it replaces.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pthread_setname_np(_: libc::pthread_t, name: *const c_char) -> c_int {
+    // SAFETY: the caller passes a C string.
+    let name = unsafe { CStr::from_ptr(name) };
+    if STALLED.get().is_some_and(|stalled| name.to_bytes().starts_with(stalled.as_bytes())) {
+        let end = *STALLED_UNTIL.lock().expect("no panic").get_or_insert(Instant::now() + STALL);
+        std::thread::sleep(end.saturating_duration_since(Instant::now()));
+    }
+
+    if std::thread::current().name().is_some_and(|own| own.as_bytes().starts_with(name.to_bytes())) {
+        _ = rustix::thread::set_name(name);
+    }
+    0
+}
+
+/// Waits for the end of a stall, so that the next thread begins another. Returns false if there was none.
+async fn outlast_stall() -> bool {
+    let Some(end) = STALLED_UNTIL.lock().expect("no panic").take() else { return false };
+    tokio::time::sleep_until(end.into()).await;
+    true
+}
+
+struct Source;
+
+impl Echo for Source {
+    async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        if request.payload == RETURN {
+            // This fits into no region that is registered by now.
+            context.set_attachment(vec![1; 12 << 20]);
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+fn serve(configure: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Server {
+    configure(Server::builder().service(EchoServer::new(Source)))
+        .listen("auto://127.0.0.1:0")
+        .start()
+        .expect("a server")
+}
+
+async fn connect(channel: ChannelBuilder) -> EchoClient {
+    let channel = channel.timeout(PATIENCE).connect_lazy().expect("an address");
+    channel.connected().await.expect("a connection");
+    EchoClient::new(channel)
+}
+
+async fn over_rdma(kind: &str) -> (Server, EchoClient) {
+    let server = serve(|server| match kind {
+        "worker" | "watchdog" => server.concurrent(true).blocking_method("ucrpc.example.Echo", "Echo"),
+        _ => server,
+    });
+    let client = connect(Channel::builder(server.address())).await;
+    until("the channel has rdma", || holds(store::path(&client).contains("rc_verbs"), || store::path(&client))).await;
+    (server, client)
+}
+
+async fn over_tls(kind: &str) -> (Server, EchoClient) {
+    let authority = Authority::new("test");
+    let own = authority.issue_with(&["localhost"], |_| {});
+    let tls = Tls::from_pem(&own.certificate, &own.key).and_then(|tls| tls.trust_pem(authority.pem()));
+    let tls = tls.expect("valid certificates");
+
+    let server = serve(|server| server.concurrent(true).tls(tls.clone()));
+    let port = server.address().host_port().expect("a port").port;
+    let channel = match kind {
+        "names" => Channel::cluster(format!("dns://localhost:{port}")),
+        _ => Channel::builder(format!("auto://localhost:{port}")),
+    };
+    let client = connect(channel.tls(tls)).await;
+    (server, client)
+}
+
+pub async fn run_with_stalled(kind: &str) {
+    STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
+    let (server, client) = if OVER_TLS.contains(&kind) { over_tls(kind).await } else { over_rdma(kind).await };
+    let mut has_stalled = outlast_stall().await;
+    let connects = client.caller().stats().connects;
+
+    let upload = || client.echo(request("")).attachment(vec![1; 1 << 20]);
+    upload().await.expect("an upload");
+    while kind.ends_with("side") && server.stats().side_connections == 0 {
+        tokio::try_join!(upload(), upload(), client.echo(request(""))).expect("calls while a side connection opens");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    has_stalled |= outlast_stall().await;
+
+    match kind {
+        "pin" => client.echo(request(RETURN)).await.expect("a download"),
+        _ => client.echo(request(vec![1; 2 << 20])).compress(CompressType::Snappy).await.expect("a compressed call"),
+    };
+    has_stalled |= outlast_stall().await;
+
+    client.echo(request("")).await.expect("a call after the stalls");
+    assert!(has_stalled, "no thread of the kind {kind} has started");
+    assert_eq!(client.caller().stats().connects, connects, "a connection has ended");
+}
+
+pub fn trials() -> Vec<Trial> {
+    vec![child::trial("stalls/a_stalled_thread_only_makes_calls_late".to_owned(), &[])]
+}
+
+/// The processes mostly sleep, so they run at the same time.
+pub fn run() {
+    let start = |kind: &&'static str| (*kind, Peer::start("stalled", kind));
+    let mut all: Vec<_> = OVER_RDMA.iter().chain(&OVER_TLS).map(start).collect();
+    let failed: Vec<_> = all.iter_mut().filter_map(|(kind, peer)| (!peer.wait().success()).then_some(*kind)).collect();
+    assert!(failed.is_empty(), "{failed:?}");
+}
