@@ -5,9 +5,12 @@
 //! ended, and a channel moves even if it is never idle. The fence needs no credentials, and waits only for what would also hold up the
 //! next call on the old connection.
 
+#[cfg(test)]
+mod tests;
+
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Instant;
 
@@ -15,47 +18,48 @@ use ucrpc_transport::__private::Mail;
 
 use super::connection::Conn;
 use super::mailbox::Mailbox;
+use super::succession::{Hold, Succession};
 use crate::call::encode_signal;
 use crate::wire::Signal;
 
-/// A connection sends no request while this exists.
-struct Hold(Arc<Conn>);
-
-impl Hold {
-    fn new(conn: Arc<Conn>) -> Self {
-        conn.holds.fetch_add(1, Ordering::AcqRel);
-        Self(conn)
+impl Hold for Conn {
+    fn set_held(&self, is_held: bool) {
+        self.is_held.store(is_held, Ordering::Release);
     }
-}
 
-impl Drop for Hold {
-    fn drop(&mut self) {
-        self.0.holds.fetch_sub(1, Ordering::AcqRel);
-        self.0.streams.wake_task();
+    fn wake(&self) {
+        self.streams.wake_task();
     }
 }
 
 impl Conn {
-    /// Keeps the calls of `next` behind those of this connection. No call may have found `next` yet.
-    pub(super) fn precede(&self, next: &Arc<Self>) {
-        _ = self.successor.set(Arc::downgrade(next));
+    /// Keeps the calls of `next` behind those of this connection and its predecessors. No call may have found `next` yet.
+    pub(super) fn precede(self: &Arc<Self>, next: &Arc<Self>) {
+        _ = next.succession.set(self.succession().clone());
+        self.succession().push(next);
+
+        self.is_replaced.store(true, Ordering::Release);
         if self.calls().has_been_used() {
             self.send_fence();
         }
     }
 
+    fn succession(self: &Arc<Self>) -> &Arc<Succession<Self>> {
+        self.succession.get_or_init(|| Succession::new(self))
+    }
+
     /// A caller that has picked this connection just before the move may have sent its request behind the fence.
     #[inline(always)]
-    pub(super) fn after_request(&self) {
-        if self.successor.get().is_some() {
+    pub(super) fn after_request(self: &Arc<Self>) {
+        if self.is_replaced.load(Ordering::Acquire) {
             self.send_fence();
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn send_fence(&self) {
-        let Some(hold) = self.successor.get().and_then(Weak::upgrade).map(Hold::new) else { return };
+    fn send_fence(self: &Arc<Self>) {
+        let fence = self.succession().open_fence(self);
         let (sender, mut answer) = Mailbox::default().open();
         let Ok(entered) = self.enter(sender, Instant::now(), None) else { return };
         if self.send_small(entered, &encode_signal(Signal::None, entered.id).head).is_err() {
@@ -65,7 +69,7 @@ impl Conn {
         // The end of this connection is an answer too.
         self.dispatcher.spawn_task(move || async move {
             poll_fn(|cx| if answer.poll(cx) == Mail::Nothing { Poll::Pending } else { Poll::Ready(()) }).await;
-            drop(hold);
+            drop(fence);
         });
     }
 }
