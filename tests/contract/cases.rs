@@ -35,6 +35,8 @@ pub enum On {
     Ucx,
     /// UCX over RDMA devices.
     Verbs,
+    /// The same, but the case reads the device's counters.
+    CountedVerbs,
     /// All others. The case needs a short time for the detector, which a guest cannot keep.
     NoVerbs,
     /// Those that begin on TCP and move to shared memory or UCX.

@@ -35,7 +35,11 @@ fn main() -> ExitCode {
 fn trials() -> Vec<Trial> {
     let trials = verbs_or(BACKENDS).iter().flat_map(|backend| {
         let cases = cases::all().filter(|case| is_for(backend, case));
-        cases.map(|case| child::trial(format!("{}/{}", backend.name, case.name), backend.environment))
+        cases.map(|case| {
+            let lacks_counters = matches!(case.on, On::CountedVerbs) && !backends::has_counters();
+            child::trial(format!("{}/{}", backend.name, case.name), backend.environment)
+                .with_ignored_flag(lacks_counters)
+        })
     });
     backends::chosen(trials.collect())
 }
@@ -48,7 +52,7 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
         On::Streams => backend.is_stream(),
         On::Sockets => backend.has_socket(),
         On::Ucx => backend.is_ucx(),
-        On::Verbs => backend.is_verbs(),
+        On::Verbs | On::CountedVerbs => backend.is_verbs(),
         On::NoVerbs => !backend.is_verbs(),
         On::Upgrades => backend.is_ucx() || backend.name == "auto-shm",
     };

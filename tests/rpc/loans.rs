@@ -290,7 +290,7 @@ fn a_loan_of_a_region_waits_only_for_ucx(bed: &Bed) {
     const TURNS: usize = 200;
     let (peers, data, region) = (Peers::new(bed, None), bytes_of(5, LEN), MemoryRegion::new(LEN).unwrap());
     // Until another thread has registered the region, a device gets a copy, and the loan is back at once.
-    if bed.backend.lane.contains("verbs") {
+    if bed.backend.is_verbs() {
         eventually("the region is registered", || region.is_registered());
     }
     let mut block = region.try_alloc(LEN).unwrap();

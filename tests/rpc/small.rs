@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use testkit::{
+    backends::has_counters,
     counters::Counters,
     echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo},
     wait::yield_once,
@@ -175,14 +176,17 @@ fn a_call_whose_time_has_run_out_gets_no_handler(bed: &Bed) {
     });
 }
 
-/// Over verbs, the device counts the sends of both sides. Elsewhere the server counts its own, which are half of them.
+/// A device of the tests counts the sends of both sides. Elsewhere the server counts its own, which are half of them.
 fn small_calls_share_sends(bed: &Bed) {
     const IN_FLIGHT: u64 = 32;
     const ROUNDS: u64 = 16;
     here(bed, counting(|_, _| Ok(())), RetryOn::Never, async |server, client| {
-        let sends = || match std::env::var_os("UCRPC_TEST_RDMA") {
-            Some(_) => Counters::now().sends,
-            None => 2 * server.monitor().connections()[0].stats().ucx_messages_sent,
+        let sends = || {
+            if has_counters() {
+                Counters::now().sends
+            } else {
+                2 * server.monitor().connections()[0].stats().ucx_messages_sent
+            }
         };
         let (before, (done, mut finished)) = (sends(), tokio::sync::mpsc::channel::<()>(1));
         for _ in 0..IN_FLIGHT {

@@ -5,6 +5,7 @@
 use std::ops::RangeInclusive;
 
 use libtest_mimic::Trial;
+use testkit::backends::card_lane;
 use ucrpc::{Bytes, transport::ucx_report_so_far};
 
 use self::Shape::{Download, Field, Heap, Pages, Region};
@@ -50,6 +51,7 @@ struct Cost {
     reads: u64,
     copies: u64,
     registrations: u64,
+    firmware_commands: u64,
 }
 
 struct Row {
@@ -140,6 +142,7 @@ async fn measure(client: &EchoClient, server: u32, shape: Shape, payload: &Bytes
         reads: sum("reads"),
         copies: (sum("copied_bytes") + len / 2) / len,
         registrations: sum("registrations"),
+        firmware_commands: sum("firmware_commands"),
     }
 }
 
@@ -164,6 +167,11 @@ fn check(row: &Row, calls: &[Cost]) {
 
     let of_ucx = if ucx_pins_targets() { row.fetches } else { 0 };
     assert_eq!(median(|cost| cost.registrations), row.registrations + of_ucx, "registrations: {calls:?}");
+
+    // A key takes one command, and its end another. On a ConnectX, UCX 1.13 adds an indirect key to a source's registration.
+    let indirect_keys = if ucx_pins_targets() && card_lane().contains("mlx5") { row.registrations } else { 0 };
+    let keys = row.registrations + of_ucx + indirect_keys;
+    assert_eq!(median(|cost| cost.firmware_commands), 2 * keys, "firmware: {calls:?}");
 }
 
 pub async fn run(name: &str) {
@@ -171,7 +179,7 @@ pub async fn run(name: &str) {
 
     let row = TABLE.iter().find(|row| row.name() == name).expect("a known row");
     let (server, client) = store::start(&[], PATIENCE / 2).await;
-    assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
+    assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
 
     let row = if row.len == 16 * KIB && ucx_pins_targets() { &EAGER_16_KIB } else { row };
     let payload = payload(row).await;

@@ -4,6 +4,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod any_device;
 mod bulk;
 mod checks;
 mod costs;
@@ -24,6 +25,10 @@ fn main() -> ExitCode {
 }
 
 fn trials() -> Vec<Trial> {
+    if testkit::backends::hosts_lane().is_some() {
+        return any_device::trials();
+    }
+
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
     let all = [
         bulk::trials(),
@@ -36,12 +41,13 @@ fn trials() -> Vec<Trial> {
     ]
     .into_iter()
     .flatten();
-    all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
+    all.chain(any_device::trials()).map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
 }
 
 fn run(group: &str, case: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match group {
+        "any-device" => runtime.block_on(any_device::run(case)),
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),

@@ -24,6 +24,9 @@ pub(crate) struct Args {
     /// Number of cards
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
     cards: u8,
+    /// Simulates NVIDIA's ConnectX-7, on which UCX takes rc_mlx5 instead of rc_verbs
+    #[arg(long)]
+    connectx: bool,
     /// The command and its arguments. All processes that it starts reach each other
     #[arg(required = true, trailing_var_arg = true)]
     command: Vec<String>,
@@ -40,6 +43,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     let mut script = command("sh");
     script.arg(root().join("tests/card/run.sh")).arg(root().join("target/card")).arg(args.cards.to_string());
     script.args(&args.command).stdin(Stdio::inherit()).envs(verbs::variables());
+    if args.connectx {
+        script.env("CARD_MODEL", "connectx");
+    }
     // The script replaces this process, so that it gets signals.
     Err(format!("cannot start tests/card/run.sh: {}", script.exec()))
 }

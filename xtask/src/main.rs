@@ -1,7 +1,7 @@
 //! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
 //! `cargo xtask card` and `rdma-vm` run a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
 //! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, `cargo xtask book` builds the manual,
-//! and `cargo xtask dist` makes a release.
+//! `cargo xtask rdma-report` tests an RDMA device, and `cargo xtask dist` makes a release.
 
 #![forbid(unsafe_code)]
 
@@ -18,6 +18,7 @@ mod dist;
 mod filters;
 mod install;
 mod need;
+mod rdma_report;
 mod rdma_vm;
 mod report;
 mod run;
@@ -58,6 +59,10 @@ enum Command {
     ///
     /// Exit codes: the command's own, or 124 timeout, 125 the virtual machine failed, 126 wrong arguments or missing tools.
     RdmaVm(rdma_vm::Args),
+    /// Runs the suites on an RDMA device of this host, and writes a report that has no key and no address
+    ///
+    /// Exit codes: 0 all cases passed, 1 a case failed, 2 the host has no device or no UCX.
+    RdmaReport(rdma_report::Args),
     /// Regenerates sys/src/bindings.rs from the installed headers of UCX 1.13
     Bindings,
     /// Writes the public API of each library to tests/api
@@ -75,6 +80,7 @@ fn main() -> ExitCode {
         Command::Demo(args) => demo::run(&args),
         Command::Card(args) => card::run(&args),
         Command::RdmaVm(args) => rdma_vm::run(&args),
+        Command::RdmaReport(args) => rdma_report::run(&args),
         Command::Bindings => bindings::run(),
         Command::Api(args) => api::run(&args),
         Command::Book => book::run(),

@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use bytes::Bytes;
 use fastrand::Rng;
 use testkit::{
-    backends::on_card,
+    backends::{has_counters, hosts_lane, on_card},
     bed::comes_to_rest,
     counters::device_counter,
     wait::{eventually, holds},
@@ -112,9 +112,9 @@ const RSS_PER_CYCLE: u64 = 1024;
 /// Memory of a queue pair, bytes. Usually it is 263 kB.
 const RSS_PER_QUEUE_PAIR: u64 = 280 << 10;
 
-/// The number of queue pairs of the RDMA device, of all processes. 0 without the device.
+/// The number of queue pairs of the RDMA device, of all processes. 0 without its counters.
 fn queue_pairs(bed: &Bed) -> u64 {
-    if !bed.backend.is_verbs() {
+    if !bed.backend.is_verbs() || !has_counters() {
         return 0;
     }
     if on_card() {
@@ -160,7 +160,9 @@ fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listen
     assert!(pairs <= 2 * u64::from(count), "{pairs} queue pairs more after {count} cycles");
     let after = settle(before);
     let grown = after.rss.saturating_sub(before.rss);
-    let allowed = (8 << 20) + u64::from(count) * RSS_PER_CYCLE + pairs * RSS_PER_QUEUE_PAIR;
+    // An unknown device may keep all its queue pairs, as Soft-RoCE does.
+    let kept = if hosts_lane().is_some() { 2 * u64::from(count) } else { pairs };
+    let allowed = (8 << 20) + u64::from(count) * RSS_PER_CYCLE + kept * RSS_PER_QUEUE_PAIR;
     assert!(grown <= allowed, "{grown} bytes of memory more after {count} cycles, {allowed} allowed");
     eprintln!("{}: {count} cycles, {grown} bytes more, {pairs} queue pairs", bed.backend.name);
     drop(listener);

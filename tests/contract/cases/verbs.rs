@@ -10,8 +10,8 @@ use crate::{
 };
 
 pub const CASES: &[Case] = &[
-    Case::on("large_bodies_go_by_rdma_read", On::Verbs, large_bodies),
-    Case::on("small_bodies_go_by_send", On::Verbs, small_bodies),
+    Case::on("large_bodies_go_by_rdma_read", On::CountedVerbs, large_bodies),
+    Case::on("small_bodies_go_by_send", On::CountedVerbs, small_bodies),
 ];
 
 const COUNT: u64 = 16;

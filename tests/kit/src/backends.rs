@@ -1,6 +1,9 @@
 //! The transports under test, their addresses, and the choice of those that run.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{
+    LazyLock,
+    atomic::{AtomicU32, Ordering},
+};
 
 use libtest_mimic::Trial;
 use ucrpc_transport::Address;
@@ -70,6 +73,22 @@ const CARD_BACKENDS: &[Backend] = &[
     Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud_verbs")], lane: "ud_verbs/sim0", ..UCX },
 ];
 
+/// The same when that card is a ConnectX.
+const CONNECTX_BACKENDS: &[Backend] = &[
+    Backend { name: "ucx-rc", environment: &[("UCX_TLS", "rc")], lane: "rc_mlx5/sim0", ..UCX },
+    Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud")], lane: "ud_mlx5/sim0", ..UCX },
+];
+
+/// The one backend of [`hosts_lane`].
+static HOSTS_BACKEND: LazyLock<Option<Backend>> = LazyLock::new(|| {
+    let lane: &str = std::env::var("UCRPC_TEST_LANE").ok()?.leak();
+    Some(if lane.starts_with("ud") {
+        Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud")], lane, ..UCX }
+    } else {
+        Backend { name: "ucx-rc", environment: &[("UCX_TLS", "rc")], lane, ..UCX }
+    })
+});
+
 impl Backend {
     pub fn is_ucx(&self) -> bool {
         self.carrier == Carrier::Ucx
@@ -116,12 +135,32 @@ pub fn on_card() -> bool {
     std::env::var_os("CARD_FABRIC").is_some()
 }
 
+/// The lane, such as `rc_mlx5`, that `cargo xtask rdma-report` has found on the device in `UCX_NET_DEVICES`.
+pub fn hosts_lane() -> Option<&'static str> {
+    HOSTS_BACKEND.map(|backend| backend.lane)
+}
+
+/// Returns true if the device counts only what the tests do. A host's own device has other counters, and other users.
+pub fn has_counters() -> bool {
+    in_guest() && hosts_lane().is_none()
+}
+
+fn card_backends() -> &'static [Backend] {
+    if std::env::var("CARD_MODEL").is_ok_and(|model| model == "connectx") { CONNECTX_BACKENDS } else { CARD_BACKENDS }
+}
+
+/// The lane that `auto://` takes on the simulated card.
+pub fn card_lane() -> &'static str {
+    named(card_backends(), "ucx-rc").lane
+}
+
 /// Returns the backends over verbs if the tests must use those, and otherwise `usual`.
 pub fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
     match (in_guest(), on_card()) {
         (false, _) => usual,
+        (true, _) if HOSTS_BACKEND.is_some() => HOSTS_BACKEND.as_slice(),
         (true, false) => RDMA_BACKENDS,
-        (true, true) => CARD_BACKENDS,
+        (true, true) => card_backends(),
     }
 }
 

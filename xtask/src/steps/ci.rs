@@ -95,6 +95,24 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "connectx",
+        about: "on a simulated ConnectX: both suites over rc_mlx5, the firmware commands of a call, and rdma-report",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
+        lines: &[
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc \
+             cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test contract --test rpc --no-fail-fast -- --test-threads=$((2*$(nproc)))",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- costs/heap_",
+            "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt any-device/a_paused",
+        ],
+        long_adds: &[
+            "cargo xtask card --connectx cargo test --workspace --test verbs -- costs/",
+            "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt",
+        ],
+        ..STEP
+    },
+    Step {
         name: "rdma",
         about: "tests over RDMA in virtual machines with Soft-RoCE",
         needs: crate::rdma_vm::NEEDS,
