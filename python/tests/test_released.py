@@ -8,9 +8,9 @@ import api
 import pytest
 from support import HERE, listen_address, run, start
 
-RELEASES = ["768573b6", "ca6cbf57"]
-# Each wheel takes a build, so only the long form has them all.
-PEERS = RELEASES if os.environ.get("UCRPC_LONG") else RELEASES[-1:]
+RELEASES = ["768573b6", "ca6cbf57", "b3e077ae"]
+# Each wheel takes a build, so `xtask/scripts/releases.sh` chooses some.
+PEERS = [it for it in RELEASES if it in os.environ.get("UCRPC_RELEASES", RELEASES[-1]).split()]
 PACKAGES = HERE.parent / "target/released"
 PYTHONS = {"today": [sys.executable]} | {it: ["env", f"PYTHONPATH={PACKAGES / it}", sys.executable] for it in PEERS}
 

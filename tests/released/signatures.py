@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 from typing import ClassVar
 
-CRATES = ["ucx_sys", "ucrpc_transport", "ucrpc_rpc", "ucrpc_net", "ucrpc_http", "ucrpc_names", "ucrpc_build", "ucrpc"]
+CRATES = "ucx_sys ucrpc_transport ucrpc_rpc ucrpc_net ucrpc_http ucrpc_names ucrpc_tonic ucrpc_build ucrpc".split()
 
 IMPORTS = """
 use std::{
@@ -44,6 +44,16 @@ PUBLIC_PATHS = [
     (r"^(tokio::net::tcp)::split\w*::(\w+)$", r"\1::\2"),
     (r"^(tokio::\w+|hyper_util::rt|axum::serve|tonic::transport::server)::.*::(\w+)$", r"\1::\2"),
     (r"^http::Uri$", "tonic::transport::Uri"),
+    (r"^http::InvalidUri$", "http::uri::InvalidUri"),
+    (r"^axum_core::.*::IntoResponse$", "axum::response::IntoResponse"),
+    (r"^rustls::ServerCertVerifier$", "rustls::client::danger::ServerCertVerifier"),
+    (r"^(hyper::rt|tonic::service)::.*::(\w+)$", r"\1::\2"),
+    (r"^tonic::transport::.*::(Error|ClientTlsConfig)$", r"tonic::transport::\1"),
+    (r"^tonic::transport::channel::.*::Change$", "tonic::transport::channel::Change"),
+    (r"^tonic::transport::channel::Channel$", "ucrpc_tonic::tunnel::upstream::transport::Channel"),
+    (r"^tokio::sync::Sender$", "tokio::sync::mpsc::Sender"),
+    (r"^tower_layer::\w+::(\w+)$", r"tower::layer::util::\1"),
+    (r"^tower_layer::Layer$", "tower::Layer"),
 ]
 
 # Unstable traits, and those that say nothing about the API.
@@ -102,7 +112,9 @@ class Crate:
             is_module = item and "module" in item["inner"]
             below = hidden or is_hidden(entry) or bool(item and is_hidden(item))
             if kind == "use" and inner["is_glob"]:
-                self.walk(item, path, below)
+                # What we re-export from tonic is tonic's to keep.
+                if item:
+                    self.walk(item, path, below)
                 continue
             self.exports.append((below, path, name))
             if is_module:
@@ -425,6 +437,8 @@ def record(crate):
 
 
 def write(file, about, pieces):
+    if not pieces:
+        return
     taken = set()
 
     def unique(match):

@@ -1,6 +1,6 @@
 //! Peers of a later release. What it adds is skipped. If it begins in a way that nobody here can read, it learns that.
 //!
-//! The released build must get along with them, too, as far as it can.
+//! The releases must get along with them, too, as far as they can.
 
 use std::{
     io::Write,
@@ -11,6 +11,7 @@ use libtest_mimic::Trial;
 use testkit::{
     raw::{Raw, hello as greeting},
     relay::Relay,
+    releases,
 };
 use ucrpc::transport::proto::{
     hello::{self, Message, Reject, Want},
@@ -22,22 +23,22 @@ use crate::{
     negotiation::NO_UCX,
     process::{Env, PROGRAM, Peer},
     relay::HandshakeRelay,
-    released::RELEASED,
+    released::Release,
 };
 
 pub(crate) fn trials() -> Vec<Trial> {
     type Run = fn(Env<'_>, bool) -> Outcome;
     const ALL: &[(&str, Run)] =
         &[("more-in-the-hello", more), ("another-hello", another_hello), ("another-server", another_server)];
-    let both = |(name, run): &(&str, Run)| {
-        let run = *run;
-        [
-            Trial::test(format!("future/{name}"), move || run(&[NO_UCX], false)),
-            Trial::test(format!("future/released/{name}"), move || run(&[NO_UCX, (PROGRAM, RELEASED)], true))
-                .with_ignored_flag(true),
-        ]
-    };
-    ALL.iter().flat_map(both).collect()
+    let mut trials = Vec::new();
+    for &(name, run) in ALL {
+        trials.push(Trial::test(format!("future/{name}"), move || run(&[NO_UCX], false)));
+        for Release { commit, peer, .. } in releases::chosen().map(Release::new) {
+            let check = move || run(&[NO_UCX, (PROGRAM, peer)], commit == "ec01c64");
+            trials.push(Trial::test(format!("future/released/{commit}/{name}"), check).with_ignored_flag(true));
+        }
+    }
+    trials
 }
 
 fn port(address: &str) -> SocketAddr {
@@ -59,8 +60,8 @@ fn more(env: Env<'_>, _: bool) -> Outcome {
 }
 
 /// A client begins with another major version, or with a field that must not be skipped. The server says that it cannot
-/// read this, in words of version 1, and serves others. The released one only closes the connection.
-fn another_hello(env: Env<'_>, released: bool) -> Outcome {
+/// read this, in words of version 1, and serves others. The first release only closes the connection.
+fn another_hello(env: Env<'_>, is_first_release: bool) -> Outcome {
     let mut server = Peer::start("server", env);
     let address = server.listen("auto://127.0.0.1:0 mode=echo");
     let good = hello::encode(&Message::ClientHello(greeting(Want::Auto)));
@@ -72,7 +73,7 @@ fn another_hello(env: Env<'_>, released: bool) -> Outcome {
     for (bytes, why) in [(major, "version 2"), (required, "required field 0x8064")] {
         let mut raw = Raw::connect(&port(&address).to_string());
         raw.write(&bytes);
-        if !released {
+        if !is_first_release {
             let Message::Reject(Reject { code, text }) = raw.answer() else { panic!("no reject") };
             assert_eq!(code, RejectCode::Hello.to_wire(), "{text}");
             assert!(text.contains(why), "{text}");
@@ -84,13 +85,13 @@ fn another_hello(env: Env<'_>, released: bool) -> Outcome {
     Ok(())
 }
 
-/// A server speaks only a later version of the hello. A channel goes on without one, and says why. The released one
+/// A server speaks only a later version of the hello. A channel goes on without one, and says why. The first release
 /// reports what the server says.
-fn another_server(env: Env<'_>, released: bool) -> Outcome {
+fn another_server(env: Env<'_>, is_first_release: bool) -> Outcome {
     let (mut server, mut client) = (Peer::start("server", env), Peer::start("client", env));
     let address = server.ask("serve auto://127.0.0.1:0", "serving").get("addr").to_owned();
     let front = refuse_hellos(port(&address));
-    if released {
+    if is_first_release {
         let failed = client.ask(&format!("connect auto://{front}"), "connected");
         assert_eq!((failed.get("ok"), failed.get("kind")), ("false", "Refused"), "{failed:?}");
         assert!(failed.get("text").contains("this side speaks 2"), "{failed:?}");

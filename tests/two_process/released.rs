@@ -21,21 +21,18 @@ pub(crate) const USER: &str = "user";
 
 /// A release, and where `xtask/scripts/released.sh` puts its programs.
 #[derive(Clone, Copy)]
-struct Release {
-    commit: &'static str,
-    peer: &'static str,
+pub(crate) struct Release {
+    pub(crate) commit: &'static str,
+    pub(crate) peer: &'static str,
     program: &'static str,
 }
 
 impl Release {
-    fn new(commit: &'static str) -> Self {
+    pub(crate) fn new(commit: &'static str) -> Self {
         let path = |name| format!("{}/target/released/bin/{commit}/{name}", env!("CARGO_MANIFEST_DIR")).leak();
         Self { commit, peer: path("two_process"), program: path("program") }
     }
 }
-
-/// The first release's copy of this test program.
-pub(crate) const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/ec01c64/two_process");
 
 pub(crate) fn trials() -> Vec<Trial> {
     let releases = releases::chosen().map(Release::new);

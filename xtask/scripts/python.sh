@@ -1,8 +1,8 @@
 #!/bin/sh
 # python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
-#   It also installs the wheel of the last release in python/target/released, and the oldest pydantic that we support.
+#   It also installs the oldest pydantic that we support, and in python/target/released the wheels that releases.sh chooses.
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
-# python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the oldest wheel is a peer too.
+# python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the wheels of all releases are peers.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
 set -eu
@@ -42,6 +42,14 @@ install_released() {
     pip_install --no-deps --target "$out/released/$1" "$cache"/*.whl
 }
 
+install_chosen_releases() {
+    UCRPC_RELEASES=$(sh ../xtask/scripts/releases.sh python)
+    export UCRPC_RELEASES
+    for release in $UCRPC_RELEASES; do
+        install_released "$release"
+    done
+}
+
 action=$1
 shift
 case $action in
@@ -52,7 +60,7 @@ build)
     "$bin/ruff" check .
     "$bin/ruff" format --check .
     rm -rf "$out/dist"
-    install_released ca6cbf57
+    install_chosen_releases
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
     export RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-clippy.sh"
     "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
@@ -71,9 +79,7 @@ api)
     "$bin/python" tests/api.py >../tests/api/python.txt
     ;;
 test)
-    if [ -n "${UCRPC_LONG:-}" ]; then
-        install_released 768573b6
-    fi
+    install_chosen_releases
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;

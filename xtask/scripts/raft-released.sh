@@ -1,18 +1,17 @@
 #!/bin/sh
-# Builds the ucblk of each release from the history, as raft/target/released/COMMIT/ucblk. The tests run them as peers.
-# Without UCRPC_LONG=1, it builds only the oldest and the newest.
-# With `--release`, it builds raft/target/released/ca6cbf57-optimized/ucblk, with which the benchmark compares today's.
+# Builds the ucblk of each release that releases.sh chooses, as raft/target/released/COMMIT/ucblk. The tests run them as peers.
+# With `--release`, it builds raft/target/released/b3e077ae-optimized/ucblk, with which the benchmark compares today's.
 # A release never changes, so its program is kept in the user's cache for other clones.
 set -eu
 cd "$(dirname "$0")/../.."
 target=${CARGO_TARGET_DIR:-$PWD/raft/target}
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/ucrpc/released
-releases="89063b0 ${UCRPC_LONG:+768573b6} ca6cbf57"
+releases=$(sh xtask/scripts/releases.sh raft/ucblk)
 suffix=
 profile=dev
 folder=debug
 if [ "${1:-}" = --release ]; then
-    releases=ca6cbf57
+    releases=b3e077ae
     suffix=-optimized
     profile=release
     folder=release

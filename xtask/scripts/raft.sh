@@ -22,6 +22,8 @@ describe)
     RUSTDOC=$scripts/rustdoc-instead-of-tests.sh RUSTDOCFLAGS='-D warnings --out-dir target/api/doc' cargo test --quiet --doc
     ;;
 test)
+    UCRPC_RELEASES=$(sh "$scripts/releases.sh")
+    export UCRPC_RELEASES
     exec cargo test ${UCRPC_LONG:+--config profile.dev.package.validit.debug-assertions=true} --no-fail-fast -- \
         --include-ignored --test-threads=4 "$@"
     ;;

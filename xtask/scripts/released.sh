@@ -1,11 +1,12 @@
 #!/bin/sh
 # Builds the programs of the releases that today's must get along with, from the history, into target/released/bin/COMMIT.
-# With UCRPC_RELEASED_SHORT set, as in CI, it builds only the oldest and the newest release.
+# It builds those that UCRPC_RELEASES names, or else all. With the argument `test`, it then runs the tests that need them.
 # A release never changes, so all clones share its programs through ~/.cache/ucrpc/released.
 set -eu
 cd "$(dirname "$0")/../.."
 root=$PWD
 program=$root/tests/two_process/released/program.rs
+tonic_program=$root/tests/released/b3e077ae/src/bin/tonic-program
 
 # Other crates are built once, for all releases and for today, wherever their versions and features agree. That is why
 # the build below names `--workspace`, and has today's profile.
@@ -25,22 +26,29 @@ build() {
         chmod +x "$wrapper"
     fi
     cd "$source"
+    if ! grep -qF '[profile.dev.build-override]' Cargo.toml; then
+        printf '\n[profile.dev.build-override]\ndebug = "line-tables-only"\n' >>Cargo.toml
+    fi
     cmp -s "$program" examples/program.rs || cp "$program" examples/program.rs
+    with_tonic=
+    if test -d tonic; then
+        with_tonic=1
+        mkdir -p tests/interop/tonic/examples
+        cp -R "$tonic_program" tests/interop/tonic/examples
+    fi
 
     RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_TARGET_DIR=$source/out CARGO_INCREMENTAL=0 \
-        CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG=${CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG:-line-tables-only} \
-        cargo build --locked --workspace --test two_process --bin ucrpc --example program \
+        cargo build --locked --workspace --test two_process --bin ucrpc --example program ${with_tonic:+--example tonic-program} \
         --config 'profile.dev.package."*".debug=false' --message-format=json-render-diagnostics >built.json
 
     # The folder appears whole or not at all, also if another clone builds it at the same time.
     mkdir -p "$2.$$"
     cp "$(sed -n 's/.*"executable":"\([^"]*\/two_process-[^"]*\)".*/\1/p' built.json)" "$2.$$/two_process"
-    cp out/debug/ucrpc out/debug/examples/program "$2.$$"
+    cp out/debug/ucrpc out/debug/examples/program ${with_tonic:+out/debug/examples/tonic-program} "$2.$$"
     mv -T "$2.$$" "$2" || rm -r "$2.$$"
 }
 
-releases=$(cat tests/released/commits)
-[ -z "${UCRPC_RELEASED_SHORT+set}" ] || releases=$(sed -n '1p;$p' tests/released/commits)
+releases=$(UCRPC_LONG=1 sh xtask/scripts/releases.sh)
 key=$(rustc -vV | cat - "$program" xtask/scripts/released.sh | sha256sum | cut -c1-16)
 
 for release in $releases; do
@@ -49,3 +57,10 @@ for release in $releases; do
     mkdir -p "$root/target/released/bin/$release"
     cp -f "$cached"/* "$root/target/released/bin/$release"
 done
+
+if [ "${1:-}" = test ]; then
+    cd "$root"
+    unset CARGO_BUILD_BUILD_DIR
+    cargo test --workspace --test two_process -- --ignored released
+    cargo test --workspace --test released -- --ignored
+fi

@@ -3,13 +3,10 @@
 /// One commit on each line, the oldest first.
 const COMMITS: &str = include_str!("../../released/commits");
 
-/// All releases, or only the oldest and the newest if `UCRPC_RELEASED_SHORT` is set.
+/// The releases that `UCRPC_RELEASES` names, or else all. CI sets it to what `xtask/scripts/releases.sh` prints.
 pub fn chosen() -> impl Iterator<Item = &'static str> {
-    let mut commits: Vec<_> = COMMITS.lines().collect();
-    if std::env::var_os("UCRPC_RELEASED_SHORT").is_some() {
-        commits.drain(1..commits.len() - 1);
-    }
-    commits.into_iter()
+    let named = std::env::var("UCRPC_RELEASES").unwrap_or_default();
+    COMMITS.lines().filter(move |commit| named.is_empty() || named.split_whitespace().any(|name| name == *commit))
 }
 
 /// Returns true if `commit` is the release `first` or a later one.

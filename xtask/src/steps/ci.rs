@@ -158,14 +158,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "released",
-        about: "today's build talks to the oldest and the newest release, in both directions; in the long form, to each one",
+        about: "today's build talks to the newest release and an older one, in both directions; in the long form, to each one",
         needs: &[UCX, HISTORY],
-        lines: &[
-            "sh xtask/scripts/released.sh",
-            "cargo test --workspace --test two_process -- --ignored released",
-            "cargo test --workspace --test released -- --ignored",
-        ],
-        long: Long::Unsets("UCRPC_RELEASED_SHORT"),
+        lines: &["UCRPC_RELEASES=$(sh xtask/scripts/releases.sh) sh xtask/scripts/released.sh test"],
+        long: Long::Runs(&["sh xtask/scripts/released.sh test"]),
         ..STEP
     },
     Step {

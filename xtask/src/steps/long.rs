@@ -27,9 +27,11 @@ pub(super) const STEPS: &[Step] = &[
         name: "loom",
         about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
         // The models spend their time in loom. Optimising the other crates would take longer than it saves.
-        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
+        builds: &[
+            "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
                    --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
-                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::"],
+                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
+        ],
         ..STEP
     },
     Step {
@@ -169,7 +171,7 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[UCX, ROOT, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, HISTORY],
         lines: &[
             "cd raft && cargo test --no-run",
-            "sh xtask/scripts/raft-released.sh",
+            "UCRPC_RELEASES=89063b0 sh xtask/scripts/raft-released.sh",
             "cd raft && UCBLK_FAULTS=1 cargo test --test cluster -- --ignored faults/run",
         ],
         ..STEP

@@ -23,12 +23,6 @@ pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
 /// The `ucblk` of the release 89063b0, which `xtask/scripts/raft-released.sh` builds.
 pub const RELEASED: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0/ucblk");
 
-/// That of the release 768573b6, whose checksums are CRCs. The script builds it only with `UCRPC_LONG=1`.
-pub const RELEASED_WITH_CRCS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/768573b6/ucblk");
-
-/// That of the newest release.
-pub const RELEASED_LAST: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/ca6cbf57/ucblk");
-
 pub const BLOCK: u64 = 4096;
 
 /// Starts a program that cannot read the test's terminal.

@@ -225,7 +225,8 @@ pub async fn the_released_directory_opens_whole() {
 }
 
 /// Three nodes of a release that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in
-/// place. Those of 768573b6 have CRCs, and those of ca6cbf57 hashes. The ports 17400 to 17402 of `host` must be free.
+/// place. Those of 768573b6 have CRCs, and later ones hashes. Of b3e077ae, the last node has stopped in order.
+/// The ports 17400 to 17402 of `host` must be free.
 pub async fn the_directory_with_checksums_opens_whole(release: &str, host: &str) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/ucblk-{release}"));
     let _lock = lock(&released);

@@ -29,18 +29,52 @@ mod troubles;
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
+use testkit::releases;
 
 fn block_on(case: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(case);
 }
 
 macro_rules! cases {
-    ($($module:ident::$case:ident$(($($argument:literal),+))?),* $(,)?) => {
-        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $($(, "/", $argument)+)?), || {
+    ($($module:ident::$case:ident$(($($argument:expr),+))?),* $(,)?) => {
+        vec![$(Trial::test([stringify!($module), stringify!($case) $($(, &format!("{}", $argument))+)?].join("/"), move || {
             block_on($module::$case($($($argument),+)?));
             Ok(())
         })),*]
     };
+}
+
+/// The cases that run the `ucblk` of this release.
+fn with_release(release: &'static str) -> Vec<Trial> {
+    let mut short = cases![released::todays_export_and_commands_use_its_nodes(release)];
+    let mut long = cases![
+        released::a_rolling_upgrade_keeps_the_data(release, "tcp"),
+        released::a_rolling_upgrade_keeps_the_data(release, "ucx"),
+        tears::a_torn_replica_recovers_among_older_nodes(release),
+    ];
+    let upgrade = cases![released::a_rolling_upgrade_keeps_the_data(release, "auto")];
+    let as_client = cases![released::its_export_and_commands_use_todays_nodes(release)];
+
+    if releases::chosen().last() == Some(release) {
+        short.extend(upgrade);
+        long.extend(as_client);
+    } else {
+        short.extend(as_client);
+        long.extend(upgrade);
+    }
+    match release {
+        "89063b0" => short.extend(cases![
+            resize::no_node_of_the_release_gets_a_resize,
+            rot::first_checksums_need_another_replicas_word,
+        ]),
+        "768573b6" => long.extend(cases![rot::hashes_replace_crcs_among_older_nodes]),
+        _ => {}
+    }
+
+    if std::env::var_os("UCRPC_LONG").is_some() {
+        short.extend(long);
+    }
+    short
 }
 
 fn main() -> ExitCode {
@@ -75,6 +109,7 @@ fn main() -> ExitCode {
         files::the_released_directory_opens_whole,
         files::the_directory_with_checksums_opens_whole("768573b6", "127.38.0.2"),
         files::the_directory_with_checksums_opens_whole("ca6cbf57", "127.38.0.3"),
+        files::the_directory_with_checksums_opens_whole("b3e077ae", "127.38.0.4"),
         files::salvage_gets_the_data_out_of_the_last_node,
         files::a_restart_repeats_no_verify,
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
@@ -133,13 +168,8 @@ fn main() -> ExitCode {
         commands::metrics_show_a_lost_replica_and_a_lost_quorum,
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
-        resize::no_node_of_the_release_gets_a_resize,
-        rot::first_checksums_need_another_replicas_word,
-        released::its_export_and_commands_use_todays_nodes("89063b0"),
-        released::todays_export_and_commands_use_its_nodes("89063b0"),
-        released::todays_export_and_commands_use_its_nodes("ca6cbf57"),
-        released::a_rolling_upgrade_keeps_the_data("ca6cbf57", "auto"),
     ];
+    with_tools.extend(releases::chosen().filter(|it| releases::is_at_least(it, "89063b0")).flat_map(with_release));
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),
@@ -149,25 +179,10 @@ fn main() -> ExitCode {
             history::is_linearizable_under_faults("ucx"),
             tools::qemu_and_libnbd_skip_the_holes,
             snapshots::ext4_under_fio_is_clean_after_its_journal,
-            released::a_rolling_upgrade_keeps_the_data("89063b0", "auto"),
-            released::its_export_and_commands_use_todays_nodes("ca6cbf57"),
             commands::many_volumes_share_three_connections(100),
             transfers::many_images_arrive_one_at_a_time(12),
             pools::parts_of_blocks_survive_the_failed_sync_of_all_images(false),
             sick::an_export_that_stops_during_an_outage_fails_no_request,
-            tears::a_torn_replica_recovers_among_older_nodes("89063b0"),
-            tears::a_torn_replica_recovers_among_older_nodes("768573b6"),
-            tears::a_torn_replica_recovers_among_older_nodes("ca6cbf57"),
-            rot::hashes_replace_crcs_among_older_nodes,
-            released::its_export_and_commands_use_todays_nodes("768573b6"),
-            released::todays_export_and_commands_use_its_nodes("768573b6"),
-            released::a_rolling_upgrade_keeps_the_data("768573b6", "auto"),
-            released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),
-            released::a_rolling_upgrade_keeps_the_data("768573b6", "tcp"),
-            released::a_rolling_upgrade_keeps_the_data("ca6cbf57", "tcp"),
-            released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),
-            released::a_rolling_upgrade_keeps_the_data("768573b6", "ucx"),
-            released::a_rolling_upgrade_keeps_the_data("ca6cbf57", "ucx"),
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
             transfers::a_busy_volume_needs_one_transfer,
         ]);

@@ -2,19 +2,14 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use crate::bed::{Bed, RELEASED, RELEASED_LAST, RELEASED_WITH_CRCS, UCBLK, eventually, output, shell};
+use crate::bed::{Bed, UCBLK, eventually, output, shell};
 
 const QEMU_IO: &str = "qemu-io -f raw 'nbd+unix:///v?socket=v.sock'";
 
 /// The commands and these nodes are those of the release.
 pub fn bed(release: &str, scheme: &str, released: &[usize]) -> Bed {
     let mut bed = Bed::new(scheme, "--checkpoint 1M");
-    bed.release = match release {
-        "89063b0" => RELEASED,
-        "768573b6" => RELEASED_WITH_CRCS,
-        "ca6cbf57" => RELEASED_LAST,
-        _ => panic!("{release} is no release"),
-    };
+    bed.release = format!("{}/../released/{release}/ucblk", env!("CARGO_TARGET_TMPDIR")).leak();
     assert!(std::path::Path::new(bed.release).exists(), "run xtask/scripts/raft-released.sh first");
     bed.released.extend(released);
     bed.tool = bed.release;
