@@ -36,7 +36,8 @@ impl RecvBuf {
     /// Makes a buffer of the memory of `owner`, for example a mapped file or an array of another language. `as_mut` is called once.
     ///
     /// Unlike [`MemoryRegion::from_owner`](crate::MemoryRegion::from_owner), this registers nothing, so it is cheap enough for
-    /// each call. RDMA treats the memory like that of a `Vec`, unless it lies in a region.
+    /// each call. RDMA treats the memory like that of a `Vec`, unless it lies in a region. A shared mapping stays shared with a
+    /// forked child.
     ///
     /// `owner` is dropped with the buffer, or with the last `Bytes` made from it. That may happen on a dispatcher's thread.
     pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {

@@ -111,6 +111,8 @@ impl MemoryRegion {
     /// writable copy (`map_copy` in the crate memmap2). Registering it gives the process its own copy of every page, so the file
     /// must fit into memory.
     ///
+    /// A shared mapping stays shared with a forked child. There, even a frozen buffer changes when the parent reuses its range.
+    ///
     /// `owner` is dropped when the region and all of its buffers are gone.
     pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
         let (owner, memory) = Owner::new(owner);
