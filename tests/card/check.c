@@ -372,6 +372,8 @@ int main(int argc, char **argv) {
             alarm(120);
             set_number("CARD_RETRY_MS", RETRY_MS);
             if (cases[i].run == a_seventeenth_read_holds_up_a_send) set_number("CARD_DELAY_NS", DELAY_MS * 1000000);
+            // `ucrpc perf` gives its baselines no more address space than this.
+            setrlimit(RLIMIT_AS, &(struct rlimit){4ul << 30, 4ul << 30});
             connect_ends();
             cases[i].run();
             return 0;

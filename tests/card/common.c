@@ -43,12 +43,16 @@ void fabric_path(char *path, size_t size, const char *kind, uint64_t number) {
 }
 
 void *map_fabric_file(const char *kind, uint64_t number, size_t len) {
+    return map_start_of_fabric_file(kind, number, len, len);
+}
+
+void *map_start_of_fabric_file(const char *kind, uint64_t number, size_t len, size_t mapped_len) {
     char path[PATH_MAX];
     fabric_path(path, sizeof path, kind, number);
     int file = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (file < 0 || ftruncate(file, len)) die("%s: %m", path);
 
-    void *start = mmap(NULL, len, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    void *start = mmap(NULL, mapped_len, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
     if (start == MAP_FAILED) die("cannot map %s: %m", path);
     close(file);
     return start;

@@ -36,6 +36,8 @@ void fabric_path(char *path, size_t size, const char *kind, uint64_t number);
 
 // Maps such a file for all processes. A new one has zeros, and takes memory only where it is written.
 void *map_fabric_file(const char *kind, uint64_t number, size_t len);
+// The same for only its first bytes.
+void *map_start_of_fabric_file(const char *kind, uint64_t number, size_t len, size_t mapped_len);
 
 // Zeroed memory. It never returns NULL.
 void *allocate(size_t size);

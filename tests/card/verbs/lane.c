@@ -12,11 +12,11 @@ static uint64_t chunk_of(uint64_t position) {
 }
 
 static uint64_t *link_of(uint64_t chunk) {
-    return (uint64_t *)&fabric->chunks[chunk];
+    return in_chunks(chunk);
 }
 
 static struct message *message_at(uint64_t position) {
-    return (struct message *)&fabric->chunks[position];
+    return in_chunks(position);
 }
 
 static uint64_t new_chunk(void) {
