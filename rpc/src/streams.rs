@@ -16,6 +16,7 @@ mod reading;
 mod received;
 mod receiving;
 mod state;
+mod tunnel;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
@@ -31,3 +32,4 @@ pub(crate) use self::parts::{
 pub(crate) use self::pushed::is_pushed;
 pub(crate) use self::receiving::Next;
 pub(crate) use self::state::StreamEnd;
+pub use self::tunnel::{Pings, TunnelConfig, UnreadLimit};

@@ -42,6 +42,7 @@ mod segments;
 #[doc(hidden)]
 pub mod stream;
 mod strm;
+pub(crate) mod tunnel;
 mod user_fields;
 
 #[doc(hidden)]

@@ -1,16 +1,21 @@
 //! What `ucrpc-tonic` needs to carry HTTP's requests and responses inside ucrpc's calls.
 
 use std::net::TcpStream;
+use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
+use futures_core::Stream;
 pub use ucrpc_transport::__private::TcpAddresses;
+use ucrpc_transport::Dispatcher;
 
 use crate::call::Peer;
 use crate::client::ChannelBuilder;
-pub use crate::client::open_stream::{Offer, offer};
+pub use crate::client::open_stream::{Offer, announce, offer};
 use crate::server::ServerBuilder;
 pub use crate::server::tunnel::{CallTimer, accept, connection_state, time_call};
-use crate::streaming::StreamWriter;
+use crate::streaming::{StreamReader, StreamWriter};
+pub use crate::streams::{Pings, TunnelConfig, UnreadLimit};
 use crate::wire::MessageBuf;
 use crate::{IntoAddress, Server, Status};
 
@@ -19,12 +24,41 @@ pub fn expect_streams(builder: ChannelBuilder) -> ChannelBuilder {
     builder.expect_streams()
 }
 
+/// Gives the channel's connections HTTP/2's flow control and keepalive, where their server has [`tunnel_server`]. All its streams must
+/// use [`send_message`] and [`poll_message`].
+pub fn tunnel_channel(builder: ChannelBuilder, config: TunnelConfig) -> ChannelBuilder {
+    builder.tunnel(config)
+}
+
+/// The same for a server, which then also keeps all responses for a client that does not read. It must not be concurrent.
+pub fn tunnel_server(builder: ServerBuilder, config: TunnelConfig) -> ServerBuilder {
+    builder.tunnel(config)
+}
+
+/// A dispatcher of the server, for timers that need no runtime.
+pub fn timers(server: &Server) -> Dispatcher {
+    server.timers()
+}
+
+/// Polls for [`StreamReader::next`], and lets that message come even if unread streams have all of the connection's credit.
+pub fn poll_message(reader: &mut StreamReader, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+    let polled = Pin::new(&mut *reader).poll_next(cx);
+    reader.stream().after_tunnel_read(polled.is_pending());
+    polled
+}
+
+/// Drops the stream's unread messages and all later ones, so that they take no room from other streams. As in HTTP/2, their writer
+/// still stops at the stream's window.
+pub fn stop_reading(reader: &StreamReader) {
+    reader.stream().stop_reading();
+}
+
 /// Ready with the reason when the stream has ended, even if messages are unread. It shares one waker with the writer's sends.
 pub fn poll_closed(writer: &StreamWriter, cx: &Context<'_>) -> Poll<Status> {
     writer.stream().poll_over(false, cx)
 }
 
-/// As [`StreamWriter::send`], but a short message is framed where it is.
+/// As [`StreamWriter::send`], but it waits for the connection's credit, and a short message is framed where it is.
 ///
 /// # Errors
 ///

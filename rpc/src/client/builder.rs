@@ -216,6 +216,11 @@ impl ChannelBuilder {
         self
     }
 
+    pub(crate) fn tunnel(mut self, config: crate::streams::TunnelConfig) -> Self {
+        self.settings.tunnel = Some(Arc::new(config));
+        self
+    }
+
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
     }

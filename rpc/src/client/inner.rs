@@ -18,7 +18,7 @@ use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
 use crate::shard::ShardedCounter;
 use crate::streaming::StreamConfig;
-use crate::streams::Streams;
+use crate::streams::{Streams, TunnelConfig};
 use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::Limits;
 
@@ -65,6 +65,7 @@ pub(super) struct Settings {
     pub(super) follows_leader: bool,
     /// Any call may turn into a stream, so connections are dialled as for one.
     pub(super) expects_streams: bool,
+    pub(super) tunnel: Option<Arc<TunnelConfig>>,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,
     /// When to hedge calls that may run twice.
@@ -104,8 +105,33 @@ impl ChannelInner {
         buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
         let sides = self.sides(on, connection, &buffers);
-        let streams = Streams::new(connection.sender(), sides, self.limits, self.max_streams, self.streaming);
-        Conn::new(on, connection, streams, self.max_message, self.connection.linger, buffers, self.counters.clone())
+        let streams = Streams::new(
+            connection.sender(),
+            sides,
+            self.limits,
+            self.max_streams,
+            self.streaming,
+            self.tunnel.clone(),
+        );
+        let conn = Conn::new(
+            on,
+            connection,
+            streams,
+            self.max_message,
+            self.connection.linger,
+            buffers,
+            self.counters.clone(),
+        );
+
+        if let Some(link) = &conn.streams.link {
+            // Without the handshake, the server may be anything.
+            if connection.info().is_some_and(|info| info.framing.is_none()) {
+                link.announce();
+            }
+            let conn = Arc::downgrade(&conn);
+            link.keep_alive(move || conn.upgrade().is_some_and(|conn| conn.streams.len() + conn.calls().waiting() > 0));
+        }
+        conn
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.

@@ -53,6 +53,13 @@ pub fn offer(channel: &Channel, call: RawCall) -> Offer {
     Offer { call: ChannelCall::start(channel.inner.clone(), call, None) }
 }
 
+/// Sends the tunnel's settings on the connections that have opened without ucrpc's handshake. Their server must have answered a call.
+pub fn announce(channel: &Channel) {
+    for conn in channel.inner.conns() {
+        conn.streams.link.iter().for_each(|link| link.announce());
+    }
+}
+
 /// A call that returns its response, and a stream if the server wants one.
 #[derive(Debug)]
 #[must_use = "dropping it cancels the call"]

@@ -170,11 +170,12 @@ impl Drop for Reader {
     /// Ends the calls, whatever ended the reader. It may have been the end of its dispatcher.
     fn drop(&mut self) {
         let status = self.conn.sender.error().map_or(Code::ECLOSE.into(), Status::from);
-        self.conn.end(status);
+        let expiry = self.conn.streams.expiry();
+        self.conn.end(expiry.clone().unwrap_or(status));
         if let Some(status) = self.end.take() {
             log!(debug, %status, address = %self.conn.subchannel.endpoint.address, "a connection ended");
             // That is how a connection ends whose side connection has lost frames.
-            if status.code() == Code::ECLOSE && self.closing.is_none() {
+            if status.code() == Code::ECLOSE && self.closing.is_none() && expiry.is_none() {
                 self.conn.subchannel.note_break(&self.conn);
             }
             self.conn.subchannel.lost(&self.conn, status);

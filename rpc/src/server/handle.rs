@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::adopt, Address, ConnectionInfo, Error, ErrorKind, Listener, lock::Mutex};
+use ucrpc_transport::{__private::adopt, Address, ConnectionInfo, Dispatcher, Error, ErrorKind, Listener, lock::Mutex};
 
 use super::monitor::Monitor;
 use super::protocol::{self, Protocols};
@@ -67,6 +67,10 @@ impl Server {
             Some(listener) => adopt(listener, socket),
             None => Err(Error::new(ErrorKind::Closed, "the server has stopped")),
         }
+    }
+
+    pub(crate) fn timers(&self) -> Dispatcher {
+        self.place.home().clone()
     }
 
     /// The addresses that clients can use, in the order of [`listen`](super::ServerBuilder::listen) and

@@ -30,6 +30,7 @@ use crate::service::{MethodId, Registry};
 use crate::shard::ShardedCounter;
 use crate::side::Tokens;
 use crate::streaming::StreamConfig;
+use crate::streams::TunnelConfig;
 use crate::wire::Limits;
 
 pub(super) type Verdict = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
@@ -48,6 +49,8 @@ pub(crate) struct ServerInner {
     pub(crate) max_streams: usize,
     /// The limits of methods that are declared with `stream`.
     pub(crate) streaming: StreamConfig,
+    /// Set if the server is that of tonic's tunnel.
+    pub(crate) tunnel: Option<Arc<TunnelConfig>>,
     pub(crate) admission: Admission,
     /// Methods whose large attachments stay at the client until their handler asks for them.
     pub(super) on_demand: FxHashSet<(&'static str, MethodId)>,

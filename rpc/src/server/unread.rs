@@ -4,6 +4,9 @@
 //! handlers may hold locks that other clients need. So if the client does not read, they go on, and their responses are
 //! refused.
 //!
+//! In tonic's tunnel, handlers are tasks that nothing pauses, and no response is refused. As with tonic, the calls that were running
+//! bound that memory, because the session reads no requests while responses wait.
+//!
 //! A call that is paused does not take its handler's result from the pool. So workers pause when such results pile up.
 
 use std::pin::{Pin, pin};
@@ -74,6 +77,7 @@ impl Unread {
         let (admission, unread) = (&self.server.admission, self.bytes());
         // Pausing keeps a client that reads within one response of its share. Only the server's whole limit applies to it.
         let fits = unread == 0
+            || self.server.tunnel.is_some()
             || admission.may_leave_unread(unread, len)
             || (admission.may_leave_unread(0, len) && (!self.is_full() || Instant::now() < self.patient_until()));
         if fits {
@@ -90,7 +94,7 @@ impl Unread {
     #[inline]
     fn is_full(&self) -> bool {
         let unread = self.bytes();
-        unread > 0 && !self.server.admission.may_leave_unread(unread, 0)
+        unread > 0 && self.server.tunnel.is_none() && !self.server.admission.may_leave_unread(unread, 0)
     }
 
     /// Waits until there is room for a response, or the client is not waited for any more.

@@ -118,6 +118,7 @@ impl StreamWriter {
     /// See [`crate::__private::tunnel::send_message`].
     pub(crate) async fn send_message(&mut self, mut message: MessageBuf) -> Result<(), Status> {
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;
+        let _spending = self.stream().take_credit(message.len()).await;
         if !self.stream().write_short(&mut message) {
             self.pending = Some(message.segments());
         }

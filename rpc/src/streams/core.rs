@@ -15,8 +15,9 @@ use ucrpc_transport::{Dispatcher, Sender, lock::Mutex};
 use super::abandoned::Abandoned;
 use super::outbox::Outbox;
 use super::reading::Reading;
-use super::received::Budget;
+use super::received::{AtLimit, Budget};
 use super::state::{SendState, StreamEnd, StreamState};
+use super::tunnel::{TunnelConfig, link::Link};
 use crate::call::encode_error;
 use crate::side::{Path, Sides};
 use crate::wire::pack::PACK;
@@ -250,7 +251,7 @@ impl StreamCore {
     /// Counts the data of a frame in the dispatcher's budget, and returns it.
     #[inline]
     pub(super) fn count_unread(self: &Arc<Self>, state: &mut StreamState, data: Bytes) -> Bytes {
-        let budget = self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher));
+        let budget = self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher, AtLimit::StreamsFail));
         state.received.count(self, state.wire.config(), budget, data)
     }
 
@@ -321,7 +322,7 @@ impl StreamCore {
     }
 }
 
-fn wake(mut state: MutexGuard<'_, StreamState>) {
+pub(super) fn wake(mut state: MutexGuard<'_, StreamState>) {
     let wakers = [state.reader.take(), state.writer.take()];
     drop(state);
     wakers.into_iter().flatten().for_each(Waker::wake);
@@ -397,6 +398,8 @@ pub(crate) struct Streams {
     /// That of the connection's dispatcher, from the first message on.
     pub(super) budget: OnceLock<Arc<Budget>>,
     pub(super) reading: Arc<Reading>,
+    /// Only on the connections of tonic's tunnel.
+    pub(crate) link: Option<Arc<Link>>,
 }
 
 impl Streams {
@@ -407,10 +410,12 @@ impl Streams {
         limits: Limits,
         max: usize,
         config: StreamConfig,
+        tunnel: Option<Arc<TunnelConfig>>,
     ) -> Arc<Self> {
         let (dispatcher, next_id) = (sender.dispatcher(), AtomicI64::new(1));
         let (open, len, last_sender, task, unsent, budget, reading) = Default::default();
         Arc::new(Self {
+            link: tunnel.map(|config| Link::new(config, &sender, Arc::clone(&reading))),
             sender,
             dispatcher,
             sides,
@@ -487,6 +492,7 @@ impl Streams {
         }
         let outbox = Outbox::new(self.sender.clone(), self.sides.clone().map(Path::of_stream));
         config.max_segment = config.max_segment.min(outbox.room(&self.limits));
+        self.link.iter().for_each(|link| link.configure(&mut config));
         let mut wire = peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config));
         wire.omit_source();
         let state = StreamState::new(wire, peer.is_some(), outbox);
@@ -497,7 +503,16 @@ impl Streams {
     }
 
     /// Handles a frame.
+    #[inline]
     pub(crate) fn on_frame(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+        match &self.link {
+            Some(link) => self.on_tunnel_frame(link, meta, data),
+            None => self.deliver(meta, data),
+        }
+    }
+
+    /// Hands a frame to its stream.
+    pub(super) fn deliver(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
             return self.reset_for(meta, &data).map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
         };

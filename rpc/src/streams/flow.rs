@@ -1,7 +1,7 @@
 //! Backpressure on a stream: what its reader tells the writer, and when a producer is asked for its next message.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
 use ucrpc_transport::{__private::expect_answer_later, small};
@@ -164,13 +164,19 @@ impl Holder for StreamCore {
     }
 
     fn drop_unread(self: Arc<Self>, quota: u64) {
-        let mut state = self.lock();
+        let state = self.lock();
         let (side, cost) = (state.side(), state.received.cost);
         let text = format!(
             "the {side} has no room for the unread messages of its streams, and this one had {cost} bytes: \
              read them sooner, use fewer streams, or raise the {side}'s receive_quota of {quota}"
         );
-        let status = Status::new(Code::ELIMIT, text);
+        self.lose_unread(state, Status::new(Code::ELIMIT, text));
+    }
+}
+
+impl StreamCore {
+    /// Drops the messages that wait, and breaks the stream.
+    pub(super) fn lose_unread(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, status: Status) {
         state.received.clear();
         state.on_loss(status.clone());
         if state.end.is_none() {

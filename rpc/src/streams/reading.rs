@@ -14,6 +14,8 @@ pub(super) struct Reading {
     /// Whole messages and packs that wait, and messages that were taken.
     pub(super) unread: AtomicU64,
     pub(super) taken: AtomicU64,
+    /// What the frames that wait cost.
+    pub(super) cost: AtomicU64,
     /// The last value of `taken` that was looked at, and when it was new.
     seen: Mutex<(u64, Option<Instant>)>,
 }

@@ -21,7 +21,7 @@ use crate::wire::stream::StreamConfig;
 use crate::wire::{Segments, pack};
 
 /// What a frame costs in addition to its data, bytes.
-const FRAME_COST: u64 = 96;
+pub(super) const FRAME_COST: u64 = 96;
 
 /// Data below this length may keep a buffer alive that is many times as large.
 const SHORT: usize = 4 << 10;
@@ -45,6 +45,14 @@ pub(super) trait Holder: Send + Sync {
     fn drop_unread(self: Arc<Self>, quota: u64);
 }
 
+/// What happens when the unread messages reach their quota.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AtLimit {
+    StreamsFail,
+    /// The connections have [credit](super::tunnel), so the budget only counts.
+    WritersWait,
+}
+
 /// The unread messages of all streams of one dispatcher.
 pub(super) struct Budget {
     quota: u64,
@@ -57,30 +65,44 @@ pub(super) struct Budget {
 }
 
 impl Budget {
+    pub(super) fn new(quota: u64, at_limit: AtLimit) -> Arc<Self> {
+        let limit = AtomicU64::new(if at_limit == AtLimit::StreamsFail { quota } else { u64::MAX });
+        Arc::new(Self {
+            quota,
+            limit,
+            used: AtomicU64::new(0),
+            streams: Mutex::default(),
+            spared_until: Mutex::default(),
+        })
+    }
+
     /// The budget of a dispatcher. Several threads may read its connections.
-    pub(super) fn of(dispatcher: &Dispatcher) -> Arc<Self> {
-        type ByDispatcher = Vec<(u64, Weak<Budget>)>;
+    pub(super) fn of(dispatcher: &Dispatcher, at_limit: AtLimit) -> Arc<Self> {
+        type ByDispatcher = Vec<((u64, AtLimit), Weak<Budget>)>;
         static BUDGETS: PerProcess<std::sync::Mutex<ByDispatcher>> = PerProcess::new(Default::default);
         let mut all = BUDGETS.get().lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(_, budget)| budget.strong_count() > 0);
-        let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
+        let key = (dispatcher.id(), at_limit);
+        let known = all.iter().filter(|(known, _)| *known == key).find_map(|(_, budget)| budget.upgrade());
         known.unwrap_or_else(|| {
-            let quota = dispatcher.pool().quota(Purpose::Receive);
-            let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(0));
-            let budget =
-                Arc::new(Self { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
-            all.push((dispatcher.id(), Arc::downgrade(&budget)));
+            let budget = Self::new(dispatcher.pool().quota(Purpose::Receive), at_limit);
+            all.push((key, Arc::downgrade(&budget)));
             budget
         })
     }
 
-    /// Returns true if more than one of so many parts of the limit is used.
+    /// Returns true if more than one of so many parts of the quota is used.
     fn exceeds_one_of(&self, parts: u64) -> bool {
-        self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed) / parts
+        self.used.load(Ordering::Relaxed) > self.quota / parts
     }
 
     pub(super) fn is_exceeded(&self) -> bool {
-        self.exceeds_one_of(1)
+        self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the quota has room, not counting `exempt` bytes.
+    pub(super) fn has_room_beside(&self, exempt: u64) -> bool {
+        self.used.load(Ordering::Relaxed).saturating_sub(exempt) < self.quota
     }
 
     /// Breaks the fullest streams of the connection that has the most, unless its readers make room. Other connections may exceed
@@ -130,6 +152,8 @@ pub(super) struct Received {
     pub(super) cost: u64,
     /// From the first frame on.
     share: Option<Share>,
+    /// Nobody will take a message.
+    is_unwanted: bool,
 }
 
 enum Entry {
@@ -154,7 +178,7 @@ impl Received {
         budget: &Arc<Budget>,
         data: Bytes,
     ) -> Bytes {
-        self.share.get_or_insert_with(|| {
+        let share = self.share.get_or_insert_with(|| {
             if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
@@ -164,6 +188,7 @@ impl Received {
         });
         let cost = data.len() as u64 + FRAME_COST;
         budget.used.fetch_add(cost, Ordering::Relaxed);
+        share.reading.cost.fetch_add(cost, Ordering::Relaxed);
         self.cost += cost;
         self.arriving += cost;
         // Short data costs what is counted only after a copy. That does not matter while there is little of it.
@@ -187,6 +212,9 @@ impl Received {
 
     #[inline]
     fn push_entry(&mut self, entry: Entry, messages: usize) {
+        if self.is_unwanted {
+            return self.clear();
+        }
         self.entries.push_back((entry, std::mem::take(&mut self.arriving)));
         self.len += messages;
         if let Some(share) = &self.share {
@@ -216,6 +244,12 @@ impl Received {
         self.len
     }
 
+    /// Drops the messages that wait, and all later ones.
+    pub(super) fn discard(&mut self) {
+        self.is_unwanted = true;
+        self.clear();
+    }
+
     pub(super) fn clear(&mut self) {
         self.release(self.entries.len(), self.cost);
         self.entries = VecDeque::new();
@@ -227,6 +261,7 @@ impl Received {
         self.cost -= cost;
         if let Some(Share { budget, reading, .. }) = &self.share {
             budget.used.fetch_sub(cost, Ordering::Relaxed);
+            reading.cost.fetch_sub(cost, Ordering::Relaxed);
             reading.unread.fetch_sub(entries as u64, Ordering::Relaxed);
         }
     }

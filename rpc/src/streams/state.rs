@@ -8,6 +8,7 @@ use super::outbox::Outbox;
 use super::received::Received;
 use crate::wire::Grants;
 use crate::wire::stream::{Stream, StreamError};
+use crate::wire::tunnel::Passes;
 use crate::{Code, Status};
 
 /// How a stream ended.
@@ -62,6 +63,7 @@ pub(crate) struct StreamState {
     pub(crate) end: Option<StreamEnd>,
     pub(super) received: Received,
     pub(super) grants: Grants,
+    pub(super) passes: Passes,
     pub(super) outbox: Outbox,
     /// The producer itself has sent a message since the reader last waited.
     pub(super) has_asked: bool,
@@ -83,6 +85,7 @@ impl StreamState {
             end: None,
             received: Received::default(),
             grants: Grants::default(),
+            passes: Passes::default(),
             outbox,
             has_asked: false,
             has_offered_packs: false,

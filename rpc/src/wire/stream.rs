@@ -408,7 +408,13 @@ impl Stream {
 
     /// Returns true if the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].
     pub(crate) fn has_room(&mut self) -> bool {
-        let is_full = self.config.window > 0 && self.unacknowledged() >= self.config.window;
+        self.has_room_in(self.config.window)
+    }
+
+    /// The same for a part of the window.
+    #[inline]
+    pub(crate) fn has_room_in(&mut self, window: u64) -> bool {
+        let is_full = window > 0 && self.unacknowledged() >= window;
         self.blocked |= is_full;
         !is_full
     }

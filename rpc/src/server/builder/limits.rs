@@ -99,6 +99,11 @@ impl ServerBuilder {
         self
     }
 
+    pub(crate) fn tunnel(mut self, config: crate::streams::TunnelConfig) -> Self {
+        self.inner.tunnel = Some(config.into());
+        self
+    }
+
     /// Limits the open streams of each connection. Default: 1024.
     pub fn max_streams(mut self, max: usize) -> Self {
         self.inner.max_streams = max;

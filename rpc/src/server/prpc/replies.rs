@@ -63,7 +63,15 @@ impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
         let role = server.tokens.clone().map(Role::Server);
         let sides = role.and_then(|role| Sides::new(sender.clone(), role, server.linger));
-        let streams = Streams::new(sender.clone(), sides, server.limits, server.max_streams, server.streaming);
+        let streams = Streams::new(
+            sender.clone(),
+            sides,
+            server.limits,
+            server.max_streams,
+            server.streaming,
+            server.tunnel.clone(),
+        );
+        streams.link.iter().for_each(|link| link.keep_alive(|| true));
         let outbox = Outbox::new(sender, None);
         let unread = server.handlers.workers().map(|_| Unread::new(server.clone(), streams.dispatcher.clone()));
         Self {

@@ -1,0 +1,45 @@
+//! What a program of tonic has set for HTTP/2.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+
+use crate::streams::received::{AtLimit, Budget};
+
+/// One side's settings for the connections of tonic's tunnel.
+#[derive(Clone)]
+pub struct TunnelConfig {
+    /// The bytes that a stream may leave unread.
+    pub stream_window: u32,
+    /// The bytes that a connection may leave unread, whatever the others do.
+    pub connection_window: u32,
+    /// What connections may leave unread beyond that. Without it, those of a dispatcher share as much as its receive quota.
+    pub unread: Option<UnreadLimit>,
+    /// How this side tests the peer's runtime.
+    pub pings: Option<Pings>,
+    /// The application's runtime, which sends and answers pings.
+    pub runtime: Handle,
+}
+
+/// An HTTP/2 keepalive.
+#[derive(Debug, Clone, Copy)]
+pub struct Pings {
+    /// The time from an answer to the next ping.
+    pub interval: Duration,
+    /// How long an answer may take.
+    pub timeout: Duration,
+    /// Whether a connection without calls is tested too.
+    pub while_idle: bool,
+}
+
+/// A limit for unread messages, which its clones share.
+#[derive(Clone)]
+pub struct UnreadLimit(pub(super) Arc<Budget>);
+
+impl UnreadLimit {
+    /// Allows so many bytes.
+    pub fn new(bytes: u64) -> Self {
+        Self(Budget::new(bytes, AtLimit::WritersWait))
+    }
+}

@@ -1,0 +1,61 @@
+//! The frames with which two ends of tonic's tunnel control their connection. `docs/wire-format.md` describes them.
+//!
+//! Each has one number, and names no source. So an earlier release ignores it, and does not answer.
+
+use super::{StreamFrameKind, StreamFrameMeta};
+
+/// The stream id of the frames that concern the whole connection.
+pub(crate) const CONNECTION: i64 = 0;
+
+/// The values of `frame_type`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Control {
+    /// The sender understands these frames, and reads with this stream window.
+    Settings = 112,
+    /// 1 if streams may use their whole window, and 0 if only its narrow part.
+    Wide = 113,
+    /// The sender has spent this much credit since the connection opened.
+    Spent = 114,
+    /// The receiver gets its credit back, up to this value of `Spent`.
+    Refund = 115,
+    Ping = 116,
+    /// The sender's runtime has run since the ping with this number.
+    Pong = 117,
+    /// On a stream: the message with this number waits for credit.
+    Blocked = 118,
+    /// On a stream: the application waits for that message, so it needs no credit.
+    Pass = 119,
+}
+
+impl Control {
+    /// In the order in which they leave. `Wide` must not follow the `Refund` that it restricts.
+    pub(crate) const OF_CONNECTION: [Self; 6] =
+        [Self::Settings, Self::Wide, Self::Spent, Self::Refund, Self::Ping, Self::Pong];
+
+    pub(crate) fn index(self) -> usize {
+        self as usize - Self::Settings as usize
+    }
+
+    pub(crate) fn to(self, stream: i64, number: u64) -> StreamFrameMeta {
+        let consumed_size = Some(i64::try_from(number).unwrap_or(i64::MAX));
+        StreamFrameMeta { consumed_size, ..StreamFrameMeta::new(StreamFrameKind::Other(self as _), stream, None) }
+    }
+
+    pub(crate) fn of(meta: &StreamFrameMeta) -> Option<(Self, u64)> {
+        let StreamFrameKind::Other(_) = meta.kind else { return None };
+        let mut all = Self::OF_CONNECTION.into_iter().chain([Self::Blocked, Self::Pass]);
+        let control = all.find(|control| meta.kind == StreamFrameKind::Other(*control as _))?;
+        Some((control, meta.consumed_size?.try_into().ok()?))
+    }
+}
+
+/// The last `Blocked` and `Pass` of a stream. Its messages count from 1, so 0 means none.
+#[derive(Debug, Default)]
+pub(crate) struct Passes {
+    /// The peer's message that waits for credit.
+    pub(crate) wanted: u64,
+    /// The peer's message that needs none.
+    pub(crate) given: u64,
+    /// This side's message that needs none.
+    pub(crate) held: u64,
+}
