@@ -76,10 +76,11 @@ pub(super) fn shown(path: &Path) -> String {
     path.to_string_lossy().replace('\0', "@")
 }
 
-/// Starts a connect. One that a signal interrupts continues in the background, like any that is in progress.
+/// Starts a connect. One that a signal interrupts continues in the background, like any that is in progress. A socket
+/// from [`MakeSocket`] may be connected already.
 fn start(socket: &Socket, address: &SockAddr) -> io::Result<()> {
     match socket.connect(address) {
-        Err(e) if matches!(Errno::from_io_error(&e), Some(Errno::INPROGRESS | Errno::INTR)) => Ok(()),
+        Err(e) if matches!(Errno::from_io_error(&e), Some(Errno::INPROGRESS | Errno::INTR | Errno::ISCONN)) => Ok(()),
         result => result,
     }
 }
