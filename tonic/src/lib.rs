@@ -3,6 +3,7 @@
 //! Everything is tonic's own, except for the channel and the server in `transport`, and the additions in `tunnel`.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(all(feature = "channel", feature = "server")), allow(unused, reason = "both sides share modules"))]
+#![cfg_attr(not(target_os = "linux"), allow(unused, reason = "the builders also note the settings of the tunnel"))]
 
 pub use tonic::*;
 
@@ -21,17 +22,26 @@ macro_rules! forward {
 
 #[cfg(feature = "channel")]
 mod calling;
+#[cfg(target_os = "linux")]
+mod clock;
 #[cfg(any(feature = "channel", feature = "server"))]
 mod error;
+mod offer;
 #[cfg(any(feature = "channel", feature = "server"))]
 mod older;
 mod options;
+#[cfg(target_os = "linux")]
 mod outgoing;
+mod platform;
+#[cfg(target_os = "linux")]
 mod secured;
 #[cfg(feature = "server")]
 mod serving;
+#[cfg(target_os = "linux")]
 mod stream;
+#[cfg(target_os = "linux")]
 mod task;
+#[cfg(target_os = "linux")]
 mod wire;
 
 /// tonic's `transport`, with a channel and a server that have the tunnel.
@@ -67,17 +77,20 @@ pub mod transport {
 pub mod tunnel {
     /// tonic itself, for a library that accepts only its `Channel`. Such a channel speaks gRPC.
     pub use tonic as upstream;
-    pub use ucrpc_transport::{Certificate, ConnectionInfo, Tls, Transport};
 
     #[cfg(feature = "channel")]
     pub use crate::calling::Route;
+    pub use crate::platform::{Certificate, ConnectionInfo, Tls, Transport};
+    #[cfg(all(feature = "server", target_os = "linux"))]
+    pub use crate::serving::Tunnel;
     #[cfg(feature = "server")]
-    pub use crate::serving::{Caller, Tunnel};
+    pub use crate::serving::{Caller, Drained, SharedListener};
 }
 
 /// What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 #[doc(hidden)]
 pub mod __private {
+    #[cfg(target_os = "linux")]
     pub use crate::wire::check::check_piece;
 }
 

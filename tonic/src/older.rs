@@ -6,7 +6,7 @@
 macro_rules! missing {
     ($($name:ident),*) => {$(
         fn $name<T>(self, _: T) -> Self {
-            ucrpc_transport::log!(warn, "`{}` has no effect on gRPC: it needs a newer tonic", stringify!($name));
+            crate::platform::log!(warn, "`{}` has no effect on gRPC: it needs a newer tonic", stringify!($name));
             self
         }
     )*};

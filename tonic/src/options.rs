@@ -1,28 +1,27 @@
-//! The options that client and server have in common, and what they mean for the tunnel.
+//! The options that client and server have in common.
+
+#[cfg(target_os = "linux")]
+pub(crate) mod tunnel;
 
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName};
-use ucrpc_rpc::streaming::StreamConfig;
-use ucrpc_transport::{ConnectionConfig, ConnectionInfo, Keepalive, Tls};
+use crate::platform::Tls;
 
 /// hyper's default limit for a list of headers.
 pub(crate) const MAX_HEADERS: u32 = 16 << 10;
 
-/// tonic has no limit by default. This is as many as a connection has calls.
-pub(crate) const MAX_STREAMS: usize = 1 << 20;
-
-/// Programs give HTTP/2 windows of up to 2 GiB. One slow reader would then use up its dispatcher's quota.
-const MAX_WINDOW: u64 = 16 << 20;
-
-/// Programs write `Duration::MAX` for no limit, which cannot be added to an instant.
-pub(crate) const LONGEST: Duration = Duration::from_secs(7 * 24 * 3600);
+/// The end of the `user-agent` in the tunnel. tonic does not export its exact version.
+pub(crate) const AGENT: &str = "tonic/0.14";
 
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) timeout: Option<Duration>,
     pub(crate) max_headers: u32,
     pub(crate) window: Option<u32>,
+    pub(crate) connection_window: Option<u32>,
+    pub(crate) is_adaptive: bool,
+    pub(crate) max_unread: Option<u64>,
+    pub(crate) pings_while_idle: bool,
     pub(crate) ping_interval: Option<Duration>,
     pub(crate) ping_timeout: Duration,
     pub(crate) tls: Option<Tls>,
@@ -35,98 +34,14 @@ impl Default for Options {
             timeout: None,
             max_headers: MAX_HEADERS,
             window: None,
+            connection_window: None,
+            is_adaptive: false,
+            max_unread: None,
+            pings_while_idle: false,
             ping_interval: None,
             ping_timeout: Duration::from_secs(20),
             tls: None,
             has_tonic_tls: false,
-        }
-    }
-}
-
-impl Options {
-    /// Why this side must not use the tunnel.
-    pub(crate) fn obstacle(&self) -> Option<&'static str> {
-        if self.has_tonic_tls {
-            return Some("tonic's TLS cannot guard the tunnel: replace `tls_config` with `tls`");
-        }
-
-        match std::env::var_os("UCRPC_TUNNEL").unwrap_or_default().to_str() {
-            Some("" | "on") => None,
-            Some("off") => Some("UCRPC_TUNNEL is off"),
-            _ => Some("UCRPC_TUNNEL is neither `on` nor `off`"),
-        }
-    }
-
-    pub(crate) fn connection(&self) -> ConnectionConfig {
-        let config = ConnectionConfig::default();
-        let Some(interval) = self.ping_interval else { return config };
-
-        let deadline = interval.saturating_add(self.ping_timeout).min(LONGEST);
-        config.keepalive(Some(Keepalive { interval: interval.min(deadline / 2), deadline }))
-    }
-
-    /// A window below ucrpc's default would limit what this side writes, whereas HTTP/2's limits what it reads.
-    pub(crate) fn stream_window(&self) -> u64 {
-        u64::from(self.window.unwrap_or(0)).clamp(StreamConfig::default().window, MAX_WINDOW)
-    }
-
-    /// Fails if a keepalive is set, and the connection has no pings because it began without ucrpc's handshake.
-    pub(crate) fn check_pings(&self, connection: &ConnectionInfo) -> Result<(), ucrpc_rpc::Status> {
-        if self.ping_interval.is_some() && connection.framing.is_some() {
-            let text = "an HTTP/2 keepalive is set, and a client with UCRPC_TRANSPORT=tcp has no pings";
-            return Err(ucrpc_rpc::Status::unavailable(text));
-        }
-        Ok(())
-    }
-
-    /// How long a request with these headers may wait for the head of its response.
-    pub(crate) fn time_limit(&self, headers: &HeaderMap) -> Option<Duration> {
-        static NAME: HeaderName = HeaderName::from_static("grpc-timeout");
-
-        let asked = headers.get(&NAME).and_then(|value| parse_timeout(value.to_str().ok()?));
-        asked.into_iter().chain(self.timeout).min()
-    }
-}
-
-/// Reads up to eight digits and a unit. tonic ignores anything else.
-fn parse_timeout(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.len() > 8 {
-        return None;
-    }
-
-    let unit = match unit {
-        "n" => Duration::from_nanos(1),
-        "u" => Duration::from_micros(1),
-        "m" => Duration::from_millis(1),
-        "S" => Duration::from_secs(1),
-        "M" => Duration::from_secs(60),
-        "H" => Duration::from_secs(3600),
-        _ => return None,
-    };
-    unit.checked_mul(digits.parse().ok()?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_shorter_valid_timeout_counts() {
-        let own = Duration::from_secs(7200);
-        let options = Options { timeout: Some(own), ..Options::default() };
-        let limit = |text: &str| {
-            let header = (HeaderName::from_static("grpc-timeout"), text.as_bytes().try_into().unwrap());
-            options.time_limit(&HeaderMap::from_iter([header])).unwrap()
-        };
-
-        assert_eq!(limit("99999999n"), Duration::from_nanos(99_999_999));
-        assert_eq!(limit("5u"), Duration::from_micros(5));
-        for hour in ["3600000m", "3600S", "60M", "1H"] {
-            assert_eq!(limit(hour), own / 2);
-        }
-        for ignored in ["99999999H", "", "S", "1", "-1S", "1s", "100000000n", "1é"] {
-            assert_eq!(limit(ignored), own, "{ignored}");
         }
     }
 }

@@ -4,17 +4,17 @@
 //! with the peer's, or at once if it gives up sending. Only a last piece completes a body, so an early close is an error for its reader.
 
 use std::future::poll_fn;
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_core::Stream;
 use http::Response;
 use http_body::{Body as _, Frame};
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
-use ucrpc_rpc::__private::tunnel::{poll_closed, send_message};
+use ucrpc_rpc::__private::tunnel::{poll_closed, poll_message, send_message, stop_reading};
 use ucrpc_rpc::streaming::{ByteStream, StreamReader, StreamWriter};
 
 use crate::outgoing::Outgoing;
@@ -168,7 +168,7 @@ impl Receiver {
     }
 
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Status>> {
-        let error = match ready!(Pin::new(&mut self.reader).poll_next(cx)) {
+        let error = match ready!(poll_message(&mut self.reader, cx)) {
             Some(Ok(piece)) => return Poll::Ready(Ok(piece)),
             Some(Err(status)) => broken(status),
             None => Reset::Cancelled.into(),
@@ -177,8 +177,14 @@ impl Receiver {
     }
 }
 
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        stop_reading(&self.reader);
+    }
+}
+
 /// Gives a failure of ucrpc the code that tonic has for the same event.
-pub(crate) fn broken(cause: ucrpc_rpc::Status) -> Status {
+pub(crate) fn broken(mut cause: ucrpc_rpc::Status) -> Status {
     let code = match cause.code() {
         ucrpc_rpc::Code::ELIMIT => Code::ResourceExhausted,
         ucrpc_rpc::Code::ERPCTIMEDOUT => Code::Cancelled,
@@ -190,8 +196,28 @@ pub(crate) fn broken(cause: ucrpc_rpc::Status) -> Status {
     };
 
     let mut status = Status::new(code, format!("transport error: {cause}"));
+    let is_answer = matches!(cause.origin(), ucrpc_rpc::Origin::Server | ucrpc_rpc::Origin::Handler);
+    if matches!(code, Code::Unknown | Code::Unavailable) && !is_answer {
+        cause = cause.clone().with_source(lost(cause));
+    }
     status.set_source(Arc::new(cause));
     status
+}
+
+/// Programs recognise a lost connection by an `io::Error` among the sources.
+fn lost(cause: ucrpc_rpc::Status) -> io::Error {
+    /// An `io::Error` hides its payload from the chain of sources, but not the payload's source.
+    #[derive(Debug, thiserror::Error)]
+    #[error("the tunnel has no connection")]
+    struct Lost(#[source] ucrpc_rpc::Status);
+
+    let kind = match cause.code() {
+        ucrpc_rpc::Code::ETIMEDOUT => io::ErrorKind::TimedOut,
+        ucrpc_rpc::Code::ECONNREFUSED => io::ErrorKind::ConnectionRefused,
+        ucrpc_rpc::Code::ECONNRESET => io::ErrorKind::ConnectionReset,
+        _ => io::ErrorKind::BrokenPipe,
+    };
+    io::Error::new(kind, Lost(cause))
 }
 
 /// Returns the body that begins with `first`.

@@ -4,7 +4,7 @@ pub(crate) mod check;
 mod head;
 mod piece;
 
-pub(crate) use head::{AGENT, Malformed};
+pub(crate) use head::Malformed;
 pub(crate) use piece::{Chunk, Piece, Reset, Then, read_next, read_request, read_response};
 
 /// Another format gets another name.
@@ -15,6 +15,3 @@ pub(crate) const HELLO: &str = "Hello";
 
 /// The method that carries a request.
 pub(crate) const CALL: &str = "Call";
-
-/// The header with which a gRPC response says that its server has the tunnel.
-pub(crate) static OFFER: http::HeaderName = http::HeaderName::from_static("ucrpc-tunnel");

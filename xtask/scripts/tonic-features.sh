@@ -7,7 +7,7 @@ cd "$(dirname "$0")/../.."
 features=$(cargo metadata --format-version 1 --locked | python3 -c '
 import json, sys
 print(*next(p["features"] for p in json.load(sys.stdin)["packages"] if p["name"] == "tonic"))')
-for feature in $features ucrpc-tls channel,tls-ring server,tls-ring; do
+for feature in $features ucrpc-axum ucrpc-tls channel,tls-ring server,tls-ring; do
     echo "tonic: $feature"
     cargo clippy --quiet -p ucrpc-tonic --no-default-features --features "$feature" -- -D warnings
 done

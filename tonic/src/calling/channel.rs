@@ -12,13 +12,17 @@ use tonic::{body::Body, transport::Error};
 use tower::limit::{ConcurrencyLimitLayer, RateLimitLayer};
 use tower::{Service, ServiceBuilder, buffer::Buffer};
 
+#[cfg(target_os = "linux")]
 use super::exchange::Exchanges;
-use super::paths::{Choice, Outcome, Paths};
-use super::probe::Route;
+#[cfg(target_os = "linux")]
+use super::paths::{Choice, Paths};
+use super::route::Route;
 use crate::error::transport_error;
-use crate::options::Options;
-use crate::wire::{AGENT, OFFER};
+use crate::offer::OFFER;
+use crate::options::{AGENT, Options};
 use crate::{BoxError, BoxFuture};
+
+type Outcome = Result<Response<Body>, Error>;
 
 /// tonic's default for the calls that wait for a limit.
 const BUFFER_SIZE: usize = 1024;
@@ -31,8 +35,10 @@ pub struct Channel(Kind);
 
 #[derive(Clone)]
 enum Kind {
+    #[cfg(target_os = "linux")]
     Direct(Arc<Paths>),
     /// Calls wait in a queue for limits that count both paths together.
+    #[cfg(target_os = "linux")]
     Limited(Arc<Paths>, Buffer<Request<Body>, BoxFuture<Outcome>>),
     /// There will never be a tunnel, for this reason.
     Grpc(tonic::transport::Channel, &'static str),
@@ -51,11 +57,13 @@ impl Channel {
     /// A channel that was made from a cluster describes one of its connections.
     pub fn transport(&self) -> Route {
         match &self.0 {
+            #[cfg(target_os = "linux")]
             Kind::Direct(paths) | Kind::Limited(paths, _) => paths.route(),
             Kind::Grpc(_, reason) => Route::Grpc((*reason).to_owned()),
         }
     }
 
+    #[cfg(target_os = "linux")]
     pub(super) fn with_paths(paths: Paths, limits: Limits) -> Self {
         let paths = Arc::new(paths);
         if limits.concurrency.is_none() && limits.rate.is_none() {
@@ -72,7 +80,7 @@ impl Channel {
     }
 
     pub(super) fn only_grpc(grpc: tonic::transport::Channel, reason: &'static str) -> Self {
-        ucrpc_transport::log!(info, "a channel's calls take gRPC ({reason})");
+        crate::platform::log!(info, "a channel's calls take gRPC ({reason})");
         Self(Kind::Grpc(grpc, reason))
     }
 }
@@ -80,11 +88,13 @@ impl Channel {
 /// Sends all calls through the tunnel on a channel of ucrpc, such as a cluster. It never falls back to gRPC.
 ///
 /// That channel's settings apply. Give it `timeout(None)`, or else responses must begin within 5 s, and raise `max_streams` if a
-/// connection may have more than 1,024 streams. Handlers see the authority `localhost`.
+/// connection may have more than 1,024 streams. Handlers see the authority `localhost`. Streams have ucrpc's flow control, so they fail
+/// if too many messages lie unread.
 ///
 /// # Panics
 ///
 /// Outside of a tokio runtime.
+#[cfg(target_os = "linux")]
 impl From<ucrpc_rpc::Channel> for Channel {
     fn from(tunnel: ucrpc_rpc::Channel) -> Self {
         let exchanges = Exchanges {
@@ -111,7 +121,9 @@ impl Service<Request<Body>> for Channel {
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         match &mut self.0 {
+            #[cfg(target_os = "linux")]
             Kind::Direct(_) => Poll::Ready(Ok(())),
+            #[cfg(target_os = "linux")]
             Kind::Limited(_, queue) => queue.poll_ready(cx).map_err(unbox),
             Kind::Grpc(grpc, _) => grpc.poll_ready(cx),
         }
@@ -119,7 +131,9 @@ impl Service<Request<Body>> for Channel {
 
     fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         ResponseFuture(match &mut self.0 {
+            #[cfg(target_os = "linux")]
             Kind::Direct(paths) => paths.call(request),
+            #[cfg(target_os = "linux")]
             Kind::Limited(_, queue) => {
                 let call = queue.call(request);
                 Box::pin(async { call.await.map_err(unbox) })

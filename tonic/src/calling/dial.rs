@@ -12,14 +12,18 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use socket2::{Domain, Socket, TcpKeepalive, Type};
 use tonic::ConnectError;
-use ucrpc_rpc::__private::tunnel::expect_streams;
+use ucrpc_rpc::__private::tunnel::{announce, expect_streams, tunnel_channel};
 use ucrpc_rpc::client::{ChannelBuilder, RetryPolicy};
 use ucrpc_rpc::wire::MessageBuf;
 use ucrpc_rpc::{Place, Status, client::RawCaller};
-use ucrpc_transport::{Address, ConnectionConfig};
+use ucrpc_transport::{Address, ConnectionConfig, Dispatcher};
 
+use super::connector::Connector;
 use super::exchange::raw_call;
-use crate::options::{LONGEST, MAX_STREAMS, Options};
+use super::supply::Supply;
+use crate::clock::within;
+use crate::options::Options;
+use crate::options::tunnel::{LONGEST, MAX_STREAMS};
 use crate::secured::{Http, Secured};
 use crate::wire::HELLO;
 use crate::{BoxError, BoxFuture};
@@ -31,6 +35,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Dialler {
     /// The host and the port.
     pub(super) server: String,
+    uri: Uri,
+    /// Makes all sockets, if it is set.
+    connector: Option<Connector>,
     timeout: Duration,
     options: Options,
     local_address: Option<IpAddr>,
@@ -54,6 +61,8 @@ impl Dialler {
 
         Self {
             server: format!("{}:{port}", uri.host().unwrap_or_default()),
+            uri: uri.clone(),
+            connector: None,
             timeout: grpc.get_connect_timeout().unwrap_or(CONNECT_TIMEOUT).min(LONGEST),
             options,
             local_address,
@@ -66,10 +75,18 @@ impl Dialler {
         Self { mistake: Some(mistake), ..self }
     }
 
+    pub(super) fn through(self, connector: Option<Connector>) -> Self {
+        Self { connector, ..self }
+    }
+
     /// Returns a channel whose server has answered through the tunnel, on the fastest transport.
     pub(super) async fn open_tunnel(&self) -> Result<ucrpc_rpc::Channel, Status> {
         let is_final = Arc::new(AtomicBool::new(false));
-        let channel = self.greet(expect_streams(self.builder(is_final.clone()))).await?;
+        let supply = self.supply().await?;
+        let builder = expect_streams(self.builder(supply.clone(), is_final.clone()));
+        let channel = self.greet(tunnel_channel(builder, self.options.for_client())).await?;
+        announce(&channel);
+        supply.inspect(|supply| supply.allow_more());
         for connection in channel.connection_infos() {
             self.options.check_pings(&connection)?;
         }
@@ -83,12 +100,24 @@ impl Dialler {
 
     /// Returns true if the server has the tunnel. This asks over TCP, so it does not wait for RDMA.
     pub(super) async fn has_tunnel(&self) -> bool {
-        self.greet(self.builder(Arc::default())).await.is_ok()
+        let Ok(supply) = self.supply().await else { return false };
+        self.greet(self.builder(supply, Arc::default())).await.is_ok()
     }
 
-    fn builder(&self, is_final: Arc<AtomicBool>) -> ChannelBuilder {
-        ucrpc_rpc::Channel::builder(format!("auto://{}", self.server))
-            .transport(self.configure(self.options.connection(), is_final))
+    async fn supply(&self) -> Result<Option<Arc<Supply>>, Status> {
+        let Some(connector) = self.connector.clone() else { return Ok(None) };
+        let timers = timers()?;
+        match within(&timers, self.timeout, Supply::open(connector, self.uri.clone(), timers.clone())).await {
+            Some(Ok(supply)) => Ok(Some(supply)),
+            Some(Err(error)) => Err(Status::unavailable(format!("the connector has failed: {error}"))),
+            None => Err(Status::unavailable("the connector takes too long")),
+        }
+    }
+
+    fn builder(&self, supply: Option<Arc<Supply>>, is_final: Arc<AtomicBool>) -> ChannelBuilder {
+        let server = supply.as_ref().map_or_else(|| self.server.clone(), |supply| supply.server.to_string());
+        ucrpc_rpc::Channel::builder(format!("auto://{server}"))
+            .transport(self.configure(self.options.connection(), supply, is_final))
             .timeout(None)
             .retry(RetryPolicy::default().max_attempts(1))
             .max_streams(MAX_STREAMS)
@@ -98,8 +127,8 @@ impl Dialler {
     async fn greet(&self, builder: ChannelBuilder) -> Result<ucrpc_rpc::Channel, Status> {
         let channel = builder.connect_lazy()?;
         let hello = channel.call(raw_call(HELLO, MessageBuf::with_capacity(0, 0)));
-        let silent = |_| Status::unavailable("the server does not answer");
-        tokio::time::timeout(self.timeout, hello).await.map_err(silent)??;
+        let silent = || Status::unavailable("the server does not answer");
+        within(&timers()?, self.timeout, hello).await.ok_or_else(silent)??;
         Ok(channel)
     }
 
@@ -108,7 +137,7 @@ impl Dialler {
             return Err(mistake.into());
         }
 
-        let mut config = self.configure(ConnectionConfig::default().keepalive(None), Arc::default());
+        let mut config = self.configure(ConnectionConfig::default().keepalive(None), None, Arc::default());
         config.framers = vec![Arc::new(Http)];
         let address: Address = format!("tcp://{}", self.server).parse()?;
         let connecting = Place::channels()?.any().connect(&address, config);
@@ -116,13 +145,18 @@ impl Dialler {
     }
 
     /// Once `is_final` is set, no further connection opens.
-    fn configure(&self, config: ConnectionConfig, is_final: Arc<AtomicBool>) -> ConnectionConfig {
+    fn configure(
+        &self,
+        config: ConnectionConfig,
+        supply: Option<Arc<Supply>>,
+        is_final: Arc<AtomicBool>,
+    ) -> ConnectionConfig {
         let this = self.clone();
         let sockets = Arc::new(move |server| {
             if is_final.load(Ordering::Relaxed) {
                 return Err(io::Error::other("the server may have changed"));
             }
-            this.socket(server)
+            supply.as_ref().map_or_else(|| this.socket(server), Supply::take)
         });
 
         let mut config = config.connect_timeout(self.timeout).tls(self.options.tls.clone());
@@ -141,6 +175,10 @@ impl Dialler {
         }
         Ok(socket.into())
     }
+}
+
+pub(super) fn timers() -> Result<Dispatcher, Status> {
+    Ok(Place::channels()?.any().clone())
 }
 
 /// tonic's connector for an endpoint that has ucrpc's TLS.

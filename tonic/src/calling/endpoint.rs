@@ -1,6 +1,10 @@
 //! The builder of a channel. tonic's hides its settings, so this one passes each on, and notes those that the tunnel needs.
 
 mod connect;
+#[cfg(not(target_os = "linux"))]
+mod plain;
+#[cfg(target_os = "linux")]
+mod tunnelled;
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,14 +16,13 @@ use http::{HeaderValue, Uri};
 #[cfg(feature = "_tls-any")]
 use tonic::transport::ClientTlsConfig;
 use tonic::transport::Error;
-use ucrpc_transport::Tls;
 
 use super::channel::Limits;
 use crate::error::transport_error;
 #[allow(unused_imports, reason = "only an older tonic needs it")]
 use crate::older::NewerOptions;
-use crate::options::Options;
-use crate::wire::AGENT;
+use crate::options::{AGENT, Options};
+use crate::platform::Tls;
 use crate::{BoxError, BoxFuture};
 
 /// Replaces [`tonic::transport::Endpoint`], whose documentation describes the methods.
@@ -36,6 +39,7 @@ pub struct Endpoint {
     local_address: Option<IpAddr>,
     is_unix: bool,
     has_executor: bool,
+    tunnels_connector: bool,
 }
 
 impl Endpoint {
@@ -49,6 +53,7 @@ impl Endpoint {
             local_address: None,
             is_unix,
             has_executor: false,
+            tunnels_connector: false,
         }
     }
 
@@ -126,7 +131,7 @@ impl Endpoint {
         self
     }
 
-    /// Limits the time until the head of each response.
+    /// Limits the time until the head of each response. A call waits for the tunnel to open for half of it, and then takes gRPC.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.grpc = self.grpc.timeout(timeout);
@@ -156,7 +161,8 @@ impl Endpoint {
         self
     }
 
-    /// Sets the window of each stream. The tunnel takes the smaller setting of the two sides, within 2 to 16 MiB.
+    /// Sets what each stream may leave unread. The tunnel allows at least 2 MiB. With a peer of release 0.1.3, it takes the smaller
+    /// setting of the two sides, up to 16 MiB.
     #[must_use]
     pub fn initial_stream_window_size(mut self, bytes: impl Into<Option<u32>>) -> Self {
         self.options.window = bytes.into();
@@ -164,7 +170,54 @@ impl Endpoint {
         self
     }
 
-    /// Pings the server after it has been silent for so long.
+    /// Sets what all streams of a connection may leave unread. The tunnel allows more: see [`Self::max_unread_bytes`].
+    #[must_use]
+    pub fn initial_connection_window_size(mut self, bytes: impl Into<Option<u32>>) -> Self {
+        let bytes = bytes.into();
+        self.grpc = self.grpc.initial_connection_window_size(bytes);
+        self.options.connection_window = bytes;
+        self
+    }
+
+    /// Lets the windows grow to 16 MiB. In the tunnel, they have that size at once.
+    #[must_use]
+    pub fn http2_adaptive_window(mut self, enabled: bool) -> Self {
+        self.grpc = self.grpc.http2_adaptive_window(enabled);
+        self.options.is_adaptive = enabled;
+        self
+    }
+
+    /// Limits what the tunnel's streams may leave unread on this channel, beyond the connection window. tonic has no such method.
+    ///
+    /// At the limit, writers wait, except those whose reader waits for them. Each connection may exceed it by 8 MiB that were under
+    /// way, and each call by its first message. It does not apply to peers of release 0.1.3. By default, all connections of one
+    /// dispatcher share 1 GiB.
+    #[must_use]
+    pub fn max_unread_bytes(mut self, bytes: u64) -> Self {
+        self.options.max_unread = Some(bytes);
+        self
+    }
+
+    /// Lets a connector's channel take the tunnel, if its sockets are `TokioIo<tokio::net::TcpStream>`. tonic has no such method.
+    ///
+    /// Every TCP socket still comes from the connector. But calls leave that socket if shared memory or RDMA reaches the server, and
+    /// then pass no proxy. A tunnel that had to open over TCP tries those only a few more times. Sockets of any other type keep
+    /// the channel on gRPC.
+    #[must_use]
+    pub fn tunnel_with_connector(mut self, enabled: bool) -> Self {
+        self.tunnels_connector = enabled;
+        self
+    }
+
+    /// Also tests the server's runtime while there are no calls.
+    #[must_use]
+    pub fn keep_alive_while_idle(mut self, enabled: bool) -> Self {
+        self.grpc = self.grpc.keep_alive_while_idle(enabled);
+        self.options.pings_while_idle = enabled;
+        self
+    }
+
+    /// Pings the server at this interval. A task of its runtime must answer, unless it has the tunnel of release 0.1.3.
     #[must_use]
     pub fn http2_keep_alive_interval(mut self, interval: Duration) -> Self {
         self.grpc = self.grpc.http2_keep_alive_interval(interval);
@@ -209,15 +262,12 @@ impl Endpoint {
 
     forward!("Limits the time to connect, for each of the two paths. The tunnel's default is 5 s.": connect_timeout(Duration));
     forward!("With `false`, the channel stays on gRPC, because the tunnel never delays its frames.": tcp_nodelay(bool));
-    forward!("Lets gRPC ping while it has no calls. The tunnel always does.": keep_alive_while_idle(bool));
     forward!("Sets this option of the channel's TCP sockets.":
         tcp_keepalive(Option<Duration>),
         tcp_keepalive_interval(Option<Duration>),
         tcp_keepalive_retries(Option<u32>),
     );
     forward!("Tunes HTTP/2, and so applies only to gRPC.":
-        initial_connection_window_size(impl Into<Option<u32>>),
-        http2_adaptive_window(bool),
         http2_header_table_size(u32),
         http2_max_concurrent_reset_streams(usize),
         http2_max_local_error_reset_streams(impl Into<Option<usize>>),

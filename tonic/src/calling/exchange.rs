@@ -2,7 +2,7 @@
 
 use http::{HeaderValue, Response, request};
 use tokio::runtime::Handle;
-use tonic::{Status, TimeoutExpired, body::Body};
+use tonic::{Status, body::Body};
 use ucrpc_rpc::__private::tunnel::offer;
 use ucrpc_rpc::call::{CallOptions, MethodName};
 use ucrpc_rpc::{Channel, Code, Origin, client::RawCall, wire::MessageBuf};
@@ -38,23 +38,6 @@ pub(super) struct Exchanges {
 
 impl Exchanges {
     pub(super) async fn call(
-        &self,
-        tunnel: &Channel,
-        head: &request::Parts,
-        body: Outgoing,
-    ) -> Result<Response<Body>, Failure> {
-        let Some(limit) = self.options.time_limit(&head.headers) else {
-            return self.exchange(tunnel, head, body).await;
-        };
-
-        let limited = {
-            let _timers = self.runtime.enter();
-            Box::pin(tokio::time::timeout(limit, self.exchange(tunnel, head, body)))
-        };
-        limited.await.map_err(|_| Failure::Final(TimeoutExpired(()).into()))?
-    }
-
-    async fn exchange(
         &self,
         tunnel: &Channel,
         head: &request::Parts,

@@ -1,22 +1,26 @@
 //! Chooses between the tunnel and gRPC for each call.
 
 use std::error::Error as _;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::{Request, Response, request};
-use tonic::{ConnectError, body::Body, transport::Error};
+use tokio::time::Timeout;
+use tonic::{ConnectError, TimeoutExpired, body::Body, transport::Error};
 use tower::ServiceExt;
 
 use super::exchange::{Exchanges, Failure};
-use super::probe::{Prober, Route};
+use super::probe::{Known, Prober};
+use super::route::Route;
 use crate::BoxFuture;
 use crate::error::transport_error;
+use crate::offer::OFFER;
 use crate::outgoing::Outgoing;
 use crate::stream::broken;
 use crate::task::Task;
-use crate::wire::OFFER;
 
-pub(super) type Outcome = Result<Response<Body>, Error>;
+type Outcome = Result<Response<Body>, Error>;
 
 pub(super) struct Paths {
     pub(super) exchanges: Exchanges,
@@ -26,14 +30,14 @@ pub(super) struct Paths {
 pub(super) enum Choice {
     /// A channel that the application has built.
     Tunnel(ucrpc_rpc::Channel),
-    Either(Arc<Prober>, tonic::transport::Channel),
+    Either(Arc<Prober>),
 }
 
 impl Paths {
     pub(super) fn route(&self) -> Route {
         match &self.choice {
             Choice::Tunnel(tunnel) => Route::through(tunnel),
-            Choice::Either(prober, _) => prober.route(),
+            Choice::Either(prober) => prober.route(),
         }
     }
 
@@ -49,9 +53,32 @@ impl Paths {
         Box::pin(async { task.await.map_err(transport_error)? })
     }
 
-    async fn send(self: Arc<Self>, head: request::Parts, mut body: Outgoing) -> Outcome {
-        let (prober, grpc) = match &self.choice {
-            Choice::Either(prober, grpc) => (prober, grpc),
+    async fn send(self: Arc<Self>, head: request::Parts, body: Outgoing) -> Outcome {
+        let open = match &self.choice {
+            Choice::Either(prober) => match prober.known() {
+                Known::Tunnel(tunnel) => Some(tunnel),
+                // tonic has its own timer.
+                Known::Grpc => return Box::pin(over_grpc(prober, head, body)).await,
+                Known::Nothing => None,
+            },
+            Choice::Tunnel(_) => None,
+        };
+
+        let Some(limit) = self.exchanges.options.time_limit(&head.headers) else {
+            return self.attempt(open, head, body).await;
+        };
+        self.timeout(limit, self.attempt(open, head, body)).await.map_err(|_| transport_error(TimeoutExpired(())))?
+    }
+
+    /// Tries the paths in turn, beginning with a tunnel that is `open`.
+    async fn attempt(
+        &self,
+        mut open: Option<Arc<ucrpc_rpc::Channel>>,
+        head: request::Parts,
+        mut body: Outgoing,
+    ) -> Outcome {
+        let prober = match &self.choice {
+            Choice::Either(prober) => prober,
             Choice::Tunnel(tunnel) => {
                 return self.exchanges.call(tunnel, &head, body).await.map_err(|failure| match failure {
                     Failure::NotRun(cause, _) => transport_error(broken(cause)),
@@ -62,7 +89,10 @@ impl Paths {
 
         // If the tunnel has ended, the next server may have one too.
         for _ in 0..2 {
-            let Some(tunnel) = prober.tunnel().await else { break };
+            if open.is_none() {
+                open = Box::pin(self.await_tunnel(prober, &head)).await;
+            }
+            let Some(tunnel) = open.take() else { break };
             match self.exchanges.call(&tunnel, &head, body).await {
                 Ok(response) => return Ok(response),
                 Err(Failure::Final(error)) => return Err(transport_error(error)),
@@ -76,13 +106,26 @@ impl Paths {
                 }
             }
         }
-        // The box keeps this future small for calls through the tunnel, which copy it.
-        Box::pin(over_grpc(prober, grpc, Request::from_parts(head, Body::new(body)))).await
+        // The boxes keep this future small for calls through the tunnel, which copy it.
+        Box::pin(over_grpc(prober, head, body)).await
+    }
+
+    /// Leaves half of the call's time for gRPC, so that it does not fail because RDMA is slow to start.
+    async fn await_tunnel(&self, prober: &Arc<Prober>, head: &request::Parts) -> Option<Arc<ucrpc_rpc::Channel>> {
+        match self.exchanges.options.time_limit(&head.headers) {
+            Some(limit) => self.timeout(limit / 2, prober.tunnel()).await.ok()?,
+            None => prober.tunnel().await,
+        }
+    }
+
+    fn timeout<F: Future>(&self, limit: Duration, work: F) -> Pin<Box<Timeout<F>>> {
+        let _timers = self.exchanges.runtime.enter();
+        Box::pin(tokio::time::timeout(limit, work))
     }
 }
 
-async fn over_grpc(prober: &Arc<Prober>, grpc: &tonic::transport::Channel, request: Request<Body>) -> Outcome {
-    let mut outcome = grpc.clone().oneshot(request).await;
+async fn over_grpc(prober: &Arc<Prober>, head: request::Parts, body: Outgoing) -> Outcome {
+    let mut outcome = prober.fallback.channel().oneshot(Request::from_parts(head, Body::new(body))).await;
     match &mut outcome {
         Ok(response) => {
             if response.headers_mut().remove(&OFFER).is_some() {

@@ -3,16 +3,17 @@
 //! The first call waits for a probe, because a stream stays on the path on which it began. So does the first call after the
 //! tunnel has ended. If the probe fails, calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
 
-use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
-use ucrpc_transport::{ConnectionInfo, lock::Mutex, log};
+use ucrpc_transport::{lock::Mutex, log};
 
-use super::dial::Dialler;
+use super::dial::{Dialler, timers};
+use super::fallback::Fallback;
+use super::route::Route;
+use crate::clock::{is_paused, within};
 
 /// How long calls wait for a server that does not answer a probe. The probe itself goes on.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -24,35 +25,11 @@ const SLOW: Duration = Duration::from_millis(250);
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 
-/// What carries a channel's calls: see [`Channel::transport`](crate::transport::Channel::transport).
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub enum Route {
-    /// The tunnel, on this connection.
-    Tunnel(Box<ConnectionInfo>),
-    /// gRPC, for this reason.
-    Grpc(String),
-    /// The next call decides, because the channel is not connected.
-    Undecided,
-}
-
-impl Route {
-    pub(super) fn through(tunnel: &ucrpc_rpc::Channel) -> Self {
-        tunnel.connection_infos().pop().map_or(Self::Undecided, |info| Self::Tunnel(Box::new(info)))
-    }
-}
-
-impl fmt::Display for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tunnel(info) => match &info.fallback_reason {
-                Some(reason) => write!(f, "the tunnel over {} ({reason})", info.transport),
-                None => write!(f, "the tunnel over {}", info.transport),
-            },
-            Self::Grpc(reason) => write!(f, "gRPC ({reason})"),
-            Self::Undecided => f.write_str("no connection"),
-        }
-    }
+/// What a call finds without waiting.
+pub(super) enum Known {
+    Tunnel(Arc<ucrpc_rpc::Channel>),
+    Grpc,
+    Nothing,
 }
 
 enum State {
@@ -76,22 +53,27 @@ enum State {
 pub(super) struct Prober {
     state: watch::Sender<State>,
     dialler: Dialler,
+    pub(super) fallback: Fallback,
     runtime: Handle,
     /// The last route in the log. Each call probes a server that is down.
     reported: Mutex<String>,
 }
 
 impl Prober {
-    pub(super) fn new(dialler: Dialler) -> Arc<Self> {
+    pub(super) fn new(dialler: Dialler, fallback: Fallback) -> Arc<Self> {
         Arc::new(Self {
             state: watch::Sender::new(State::Unknown),
             dialler,
+            fallback,
             runtime: Handle::current(),
             reported: Mutex::default(),
         })
     }
 
     pub(super) fn route(&self) -> Route {
+        if is_paused() {
+            return Route::Grpc("tokio's clock is paused".to_owned());
+        }
         match &*self.state.borrow() {
             State::Unknown | State::Awaited => Route::Undecided,
             State::Probing { reason } | State::Absent { reason, .. } => Route::Grpc(reason.clone()),
@@ -99,14 +81,22 @@ impl Prober {
         }
     }
 
+    pub(super) fn known(&self) -> Known {
+        match &*self.state.borrow() {
+            State::Probing { .. } | State::Absent { .. } => Known::Grpc,
+            _ if is_paused() => Known::Grpc,
+            State::Open(tunnel) => Known::Tunnel(tunnel.clone()),
+            State::Unknown | State::Awaited => Known::Nothing,
+        }
+    }
+
     /// Returns the tunnel, or `None` if calls take gRPC.
     pub(super) async fn tunnel(self: &Arc<Self>) -> Option<Arc<ucrpc_rpc::Channel>> {
-        match &*self.state.borrow() {
-            State::Open(tunnel) => return Some(tunnel.clone()),
-            State::Probing { .. } | State::Absent { .. } => return None,
-            State::Unknown | State::Awaited => {}
+        match self.known() {
+            Known::Tunnel(tunnel) => Some(tunnel),
+            Known::Grpc => None,
+            Known::Nothing => self.await_probe().await,
         }
-        Box::pin(self.await_probe()).await
     }
 
     async fn await_probe(self: &Arc<Self>) -> Option<Arc<ucrpc_rpc::Channel>> {
@@ -177,9 +167,16 @@ struct Probe {
 impl Probe {
     async fn run(mut self) {
         let dialler = &self.prober.dialler;
+        let timers = match timers() {
+            Ok(timers) => timers,
+            Err(cause) => {
+                self.result = Some(Err(cause));
+                return;
+            }
+        };
         let silence = async {
-            sleep(SLOW).await;
-            if timeout(PATIENCE - SLOW, dialler.has_tunnel()).await != Ok(true) {
+            timers.sleep_until(Instant::now() + SLOW).await;
+            if within(&timers, PATIENCE - SLOW, dialler.has_tunnel()).await != Some(true) {
                 self.prober.state.send_replace(State::Probing { reason: "the server has not answered yet".into() });
             }
             std::future::pending().await
@@ -197,11 +194,15 @@ impl Drop for Probe {
     fn drop(&mut self) {
         let absent = |reason| State::Absent { reason, since: Instant::now(), pause: self.pause };
 
+        let is_open = matches!(self.result, Some(Ok(_)));
         self.prober.state.send_replace(match self.result.take() {
             Some(Ok(tunnel)) => State::Open(Arc::new(tunnel)),
             Some(Err(cause)) => absent(format!("the server showed no tunnel when it was last asked: {cause}")),
             None => absent("the channel's runtime has stopped".into()),
         });
+        if is_open {
+            self.prober.fallback.close();
+        }
         self.prober.report();
     }
 }

@@ -10,14 +10,15 @@ use bytes::Bytes;
 use futures_core::Stream;
 use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::transport::Error;
 use tonic::transport::server::{Connected, TcpIncoming};
 use tower::layer::util::{Identity, Stack};
 use tower::{Layer, Service};
-use ucrpc_transport::Tls;
 
 use super::app::App;
+use super::listener::{Drained, SharedListener};
 use super::port;
 use super::settings::Settings;
 use crate::BoxError;
@@ -25,6 +26,7 @@ use crate::error::transport_error;
 #[allow(unused_imports, reason = "only an older tonic needs it")]
 use crate::older::NewerOptions;
 use crate::options::MAX_HEADERS;
+use crate::platform::Tls;
 
 /// Replaces [`tonic::transport::Server`], whose documentation describes the methods. It serves the tunnel and gRPC on one port.
 ///
@@ -139,12 +141,41 @@ impl<L> Server<L> {
         self
     }
 
-    /// Sets the window of each stream. The tunnel takes the smaller setting of the two sides, within 2 to 16 MiB.
+    /// Sets what each stream may leave unread. The tunnel allows at least 2 MiB. With a peer of release 0.1.3, it takes the smaller
+    /// setting of the two sides, up to 16 MiB.
     #[must_use]
     pub fn initial_stream_window_size(mut self, bytes: impl Into<Option<u32>>) -> Self {
         let bytes = bytes.into();
         self.grpc = self.grpc.initial_stream_window_size(bytes);
         self.settings.options.window = bytes;
+        self
+    }
+
+    /// Sets what all streams of a connection may leave unread. The tunnel allows more: see [`Self::max_unread_bytes`].
+    #[must_use]
+    pub fn initial_connection_window_size(mut self, bytes: impl Into<Option<u32>>) -> Self {
+        let bytes = bytes.into();
+        self.grpc = self.grpc.initial_connection_window_size(bytes);
+        self.settings.options.connection_window = bytes;
+        self
+    }
+
+    /// Lets the windows grow to 16 MiB. In the tunnel, they have that size at once.
+    #[must_use]
+    pub fn http2_adaptive_window(mut self, enabled: Option<bool>) -> Self {
+        self.grpc = self.grpc.http2_adaptive_window(enabled);
+        self.settings.options.is_adaptive = enabled == Some(true);
+        self
+    }
+
+    /// Limits what the tunnel's streams may leave unread on this server, beyond the connection window. tonic has no such method.
+    ///
+    /// At the limit, writers wait, except those whose reader waits for them. Each connection may exceed it by 8 MiB that were under
+    /// way, and each call by its first message. It does not apply to peers of release 0.1.3. By default, all connections of one
+    /// dispatcher share 1 GiB.
+    #[must_use]
+    pub fn max_unread_bytes(mut self, bytes: u64) -> Self {
+        self.settings.options.max_unread = Some(bytes);
         self
     }
 
@@ -173,7 +204,7 @@ impl<L> Server<L> {
         self
     }
 
-    /// Pings a client after it has been silent for so long.
+    /// Pings each client at this interval. A task of its runtime must answer, unless it has the tunnel of release 0.1.3.
     #[must_use]
     pub fn http2_keepalive_interval(mut self, interval: Option<Duration>) -> Self {
         self.grpc = self.grpc.http2_keepalive_interval(interval);
@@ -219,8 +250,6 @@ impl<L> Server<L> {
 
     forward!("Also serves clients of HTTP/1.": accept_http1(bool));
     forward!("Tunes HTTP/2, and so applies only to gRPC.":
-        initial_connection_window_size(impl Into<Option<u32>>),
-        http2_adaptive_window(Option<bool>),
         http2_max_local_error_reset_streams(Option<usize>),
         http2_max_pending_accept_reset_streams(Option<usize>),
         max_frame_size(impl Into<Option<u32>>),
@@ -291,6 +320,33 @@ impl<L> Server<L> {
     {
         let app = App::new(self.layers.layer(service));
         port::serve(self.grpc, self.settings, app, incoming, Some(signal)).await
+    }
+
+    /// Serves only the tunnel on `listener`, and leaves its other clients to `axum::serve` or to your loop around hyper. tonic has no
+    /// such method.
+    ///
+    /// Pass the service with all its layers. This builder's options and layers apply only to the tunnel. Its clients pass nothing that
+    /// you do with an accepted socket, so **do not share a port on which you add TLS or check addresses in that way**.
+    ///
+    /// # Errors
+    ///
+    /// If the builder has `tls` or `tls_config`, which could not guard the other clients.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    pub fn share<S, B>(self, listener: TcpListener, service: S) -> Result<(SharedListener, Drained), Error>
+    where
+        L: Layer<S>,
+        L::Service: Service<Request<Body>, Response = Response<B>> + Clone + Send + 'static,
+        <L::Service as Service<Request<Body>>>::Future: Send,
+        <L::Service as Service<Request<Body>>>::Error: Into<BoxError>,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        if self.settings.options.tls.is_some() || self.settings.options.has_tonic_tls {
+            return Err(transport_error("TLS cannot guard a shared listener: pass the service to `serve`"));
+        }
+        Ok(SharedListener::new(listener, self.settings, App::new(self.layers.layer(service))))
     }
 
     fn bind(&mut self, address: SocketAddr) -> Result<TcpIncoming, Error> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::{Certificate, ConnectionInfo, Transport};
+use crate::platform::{Certificate, ConnectionInfo, Transport};
 
 /// An extension of each request that has come through the tunnel, or with [ucrpc's TLS](crate::transport::Server::tls).
 ///

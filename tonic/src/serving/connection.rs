@@ -14,6 +14,7 @@ use ucrpc_rpc::__private::tunnel::tcp_addresses;
 use ucrpc_rpc::call::Peer;
 use ucrpc_transport::{lock::Mutex, log};
 
+use super::addresses::{Addresses, Lease};
 use super::app::App;
 use super::caller::Caller;
 use super::settings::Settings;
@@ -30,7 +31,7 @@ pub(super) struct Connection {
     pub(super) settings: Arc<Settings>,
     /// Each call takes a clone. A layer need not be `Sync`.
     app: Mutex<App>,
-    addresses: TcpConnectInfo,
+    addresses: Lease,
     caller: Caller,
     /// For the calls that have no response yet.
     calls: Option<Arc<Semaphore>>,
@@ -39,7 +40,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(peer: &Peer, app: App, settings: Arc<Settings>) -> Result<Arc<Self>, ucrpc_rpc::Status> {
+    pub(super) fn new(
+        peer: &Peer,
+        app: App,
+        settings: Arc<Settings>,
+        live: &Addresses,
+    ) -> Result<Arc<Self>, ucrpc_rpc::Status> {
         let addresses = tcp_addresses(peer);
         if addresses.is_none() && settings.needs_socket {
             return Err(ucrpc_rpc::Status::permission_denied("this server takes only the clients of its TCP port"));
@@ -50,10 +56,10 @@ impl Connection {
 
         Ok(Arc::new(Self {
             app: Mutex::new(app),
-            addresses: TcpConnectInfo {
+            addresses: live.lease(TcpConnectInfo {
                 local_addr: addresses.map(|addresses| addresses.local),
                 remote_addr: addresses.map(|addresses| addresses.peer),
-            },
+            }),
             caller: Caller { connection: peer.connection().cloned().map(Arc::new), is_tunnelled: true },
             calls: settings.max_calls.map(|max| Arc::new(Semaphore::new(max))),
             streams: settings.max_streams.map(|max| Arc::new(Semaphore::new(max as usize))),
@@ -108,7 +114,7 @@ impl Connection {
     }
 
     async fn call(&self, mut app: App, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        request.extensions_mut().insert(self.addresses.clone());
+        request.extensions_mut().insert(self.addresses.info.clone());
         request.extensions_mut().insert(self.caller.clone());
 
         let mut span = Span::none();

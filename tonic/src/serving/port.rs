@@ -1,43 +1,33 @@
 //! Shares a source of accepted sockets between tonic's server and ucrpc's.
-//!
-//! It peeks at the first bytes of each socket, so gRPC clients never pass through ucrpc. With ucrpc's TLS those bytes say nothing.
-//! ucrpc then gets all sockets, and hands the gRPC clients back.
 
 use std::any::{Any, TypeId};
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use futures_core::Stream;
-use http::{HeaderValue, Response};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::{net::TcpStream, runtime::Handle};
-use tonic::body::Body;
 use tonic::transport::{self as grpc, Error, server::Connected};
 use tower::ServiceExt;
-use ucrpc_rpc::__private::tunnel::{adopt, adopting, wait_as_caller};
+use ucrpc_rpc::__private::tunnel::{adopting, tunnel_server, wait_as_caller};
 use ucrpc_rpc::server::ServerBuilder;
 use ucrpc_transport::{ListenConfig, log};
 
+use super::addresses::{Addresses, Leased};
 use super::app::App;
+use super::intake::Intake;
 use super::settings::Settings;
 use super::tls::{HandOver, add_addresses};
 use super::tunnel::Tunnel;
 use crate::error::transport_error;
-use crate::options::MAX_STREAMS;
-use crate::wire::OFFER;
+use crate::offer::offer;
+use crate::options::tunnel::MAX_STREAMS;
 use crate::{BoxError, BoxFuture};
-
-/// The first bytes of ucrpc's handshake, and of a call without one. A client writes them at once.
-const MAGICS: [&[u8]; 2] = [b"UCRP", b"PRPC"];
-
-/// A client that is silent for so long goes to tonic, whose limits then apply to it.
-const SILENCE: Duration = Duration::from_secs(2);
 
 /// Serves until `incoming` ends or `signal` is ready. As tonic does, it waits for the running calls only if there is a signal.
 pub(super) async fn serve<Io, E>(
@@ -95,15 +85,11 @@ type Serving = BoxFuture<Result<(), Error>>;
 
 /// Dropping it stops both servers. Running calls go on, as they do when tonic's future is dropped.
 struct Port {
-    server: Weak<ucrpc_rpc::Server>,
-    /// The task that owns that server, and stops it gracefully.
+    intake: Intake,
+    /// The task that owns ucrpc's server, and stops it gracefully.
     owner: JoinHandle<()>,
-    /// Leads to tonic. `None` if ucrpc gets all sockets.
-    plain: Option<mpsc::UnboundedSender<TcpStream>>,
-    /// The sockets whose first bytes have not come yet.
-    sorting: JoinSet<()>,
-    /// For tonic and for the owner.
-    _open: [oneshot::Sender<()>; 2],
+    /// For tonic.
+    _open: oneshot::Sender<()>,
 }
 
 impl Port {
@@ -124,20 +110,21 @@ impl Port {
 
         let mut builder = configure(&settings);
         let mut app = app.clone();
+        let addresses = Addresses::default();
         if let Some(reason) = obstacle(&settings, source) {
             log!(info, "this server offers only gRPC ({reason})");
             if tls.is_none() {
                 return Ok(None);
             }
         } else {
-            builder = builder.service(Tunnel::with_settings(app.clone(), Settings { needs_socket: true, ..settings }));
+            builder = builder.service(tunnel(app.clone(), settings, &addresses));
             app = App::new(app.map_response(offer));
         }
 
         let (open, closed) = oneshot::channel();
         let (plain, serving) = if let Some(tls) = tls {
             let (sender, sockets) = mpsc::unbounded_channel();
-            builder = builder.tls(tls).protocol(HandOver(sender));
+            builder = builder.tls(tls).protocol(HandOver(sender, addresses.clone()));
             let app = App::new(app.map_request(add_addresses));
             (None, Sockets { sockets, closed }.serve(grpc.clone(), app, source))
         } else {
@@ -145,27 +132,15 @@ impl Port {
             (Some(sender), Sockets { sockets, closed }.serve(grpc.clone(), app, source))
         };
 
-        let server = match builder.start() {
-            Ok(server) => Arc::new(server),
-            Err(error) if plain.is_none() => return Err(transport_error(error)),
+        let has_tls = plain.is_none();
+        match Intake::start(builder, plain, addresses) {
+            Ok((intake, owner)) => Ok(Some((Self { intake, owner, _open: open }, serving))),
+            Err(error) if has_tls => Err(transport_error(error)),
             Err(error) => {
-                log!(warn, "this server offers only gRPC (cannot start the tunnel: {error})");
-                return Ok(None);
+                warn_of(&error);
+                Ok(None)
             }
-        };
-
-        let (running, stopped) = oneshot::channel();
-        let port = Self {
-            server: Arc::downgrade(&server),
-            owner: tokio::spawn(async move {
-                _ = stopped.await;
-                server.shutdown(Duration::MAX).await;
-            }),
-            plain,
-            sorting: JoinSet::new(),
-            _open: [open, running],
-        };
-        Ok(Some((port, serving)))
+        }
     }
 
     /// Returns a task that ends when the tunnel's calls have ended, and its services are dropped.
@@ -177,34 +152,62 @@ impl Port {
         let mut incoming = pin!(incoming);
         loop {
             match poll_fn(|cx| incoming.as_mut().poll_next(cx)).await {
-                Some(Ok(socket)) => self.accept(Box::new(socket)),
+                Some(Ok(socket)) => {
+                    let socket: Box<dyn Any> = Box::new(socket);
+                    self.intake.accept(*socket.downcast().expect("no port opens for other types"));
+                }
                 Some(Err(error)) => log!(debug, "cannot accept a connection: {}", error.into()),
                 None => break,
             }
             tokio::task::consume_budget().await;
         }
 
-        while self.sorting.join_next().await.is_some() {}
+        self.intake.finish().await;
+    }
+}
+
+/// The tunnel on a port whose other clients go back to the application.
+pub(super) struct Sorter {
+    intake: Intake,
+    others: mpsc::UnboundedReceiver<Leased<TcpStream>>,
+}
+
+impl Sorter {
+    /// Also returns the task that ends with the tunnel's calls. `None` if there can be no tunnel.
+    pub(super) fn start(settings: Settings, app: App) -> Option<(Self, JoinHandle<()>)> {
+        if let Some(reason) = settings.options.obstacle() {
+            log!(info, "this server offers only gRPC ({reason})");
+            return None;
+        }
+
+        let addresses = Addresses::default();
+        let builder = configure(&settings).service(tunnel(app, settings, &addresses));
+        let (plain, others) = mpsc::unbounded_channel();
+        let (intake, owner) = Intake::start(builder, Some(plain), addresses).inspect_err(warn_of).ok()?;
+        Some((Self { intake, others }, owner))
     }
 
-    fn accept(&mut self, socket: Box<dyn Any>) {
-        let socket = *socket.downcast::<TcpStream>().expect("no port opens for other types");
-        let server = self.server.clone();
-        let plain = self.plain.clone();
+    pub(super) fn sort(&mut self, socket: TcpStream) {
+        self.intake.accept(socket);
+    }
 
-        while self.sorting.try_join_next().is_some() {}
-        self.sorting.spawn(async move {
-            match plain {
-                Some(plain) if !is_ucrpc(&socket).await => _ = plain.send(socket),
-                _ => {
-                    let Some(server) = server.upgrade() else { return };
-                    if let Err(error) = socket.into_std().and_then(|socket| Ok(adopt(&server, socket)?)) {
-                        log!(debug, "cannot accept a connection: {error}");
-                    }
-                }
+    /// The next of the other clients. One that has reset its connection has no address, and is dropped.
+    pub(super) async fn next(&mut self) -> Option<(TcpStream, SocketAddr)> {
+        loop {
+            let Leased { socket, lease } = self.others.recv().await?;
+            if let Some(peer) = lease.info.remote_addr {
+                return Some((socket, peer));
             }
-        });
+        }
     }
+}
+
+fn tunnel(app: App, settings: Settings, addresses: &Addresses) -> Tunnel {
+    Tunnel::with_settings(app, Settings { needs_socket: true, ..settings }, addresses.clone())
+}
+
+fn warn_of(error: &BoxError) {
+    log!(warn, "this server offers only gRPC (cannot start the tunnel: {error})");
 }
 
 /// Why the server must offer only gRPC.
@@ -237,18 +240,8 @@ fn configure(settings: &Settings) -> ServerBuilder {
     if let Some(grace) = settings.max_age_grace {
         builder = builder.max_connection_age_grace(grace);
     }
+    builder = tunnel_server(builder, settings.options.for_server());
     adopting(wait_as_caller(builder), "auto://0.0.0.0:0")
-}
-
-fn offer(mut response: Response<Body>) -> Response<Body> {
-    _ = response.headers_mut().try_insert(&OFFER, HeaderValue::from_static("1"));
-    response
-}
-
-async fn is_ucrpc(socket: &TcpStream) -> bool {
-    let mut first = [0; 4];
-    let peeked = tokio::time::timeout(SILENCE, socket.peek(&mut first)).await;
-    matches!(peeked, Ok(Ok(len)) if MAGICS.contains(&&first[..len]))
 }
 
 /// The sockets for tonic. They end when the port closes, and tonic then stops.

@@ -10,10 +10,11 @@ use tonic::transport::server::{Connected, TcpConnectInfo};
 use ucrpc_rpc::{Protocol, server::Monitor};
 use ucrpc_transport::{Connection, framing::Framer};
 
+use super::addresses::{Addresses, Leased};
 use super::caller::Caller;
 use crate::secured::{Http, Secured};
 
-pub(super) struct HandOver(pub(super) mpsc::UnboundedSender<Secured>);
+pub(super) struct HandOver(pub(super) mpsc::UnboundedSender<Leased<Secured>>, pub(super) Addresses);
 
 impl Protocol for HandOver {
     fn framer(&self) -> Arc<dyn Framer> {
@@ -22,16 +23,21 @@ impl Protocol for HandOver {
 
     fn serve(&self, connection: Connection, _: Monitor) -> Pin<Box<dyn Future<Output = ()>>> {
         let (socket, dropped) = Secured::new(connection);
-        _ = self.0.send(socket);
+        let (local_addr, remote_addr) = socket.info().map_or((None, None), |info| (info.local, info.peer));
+        _ = self.0.send(Leased { socket, lease: self.1.lease(TcpConnectInfo { local_addr, remote_addr }) });
         Box::pin(async { _ = dropped.await })
     }
 }
 
-impl Connected for Secured {
+impl Connected for Leased<Secured> {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        Caller { connection: self.info().cloned().map(Arc::new), is_tunnelled: false }
+        let mut connection = self.socket.info().cloned();
+        if let Some(connection) = &mut connection {
+            connection.peer = self.lease.info.remote_addr;
+        }
+        Caller { connection: connection.map(Arc::new), is_tunnelled: false }
     }
 }
 

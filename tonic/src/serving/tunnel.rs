@@ -12,6 +12,7 @@ use ucrpc_rpc::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescrip
 use ucrpc_rpc::{CallContext, Status, call::Reply, wire::MessageBuf};
 use ucrpc_transport::lock::Mutex;
 
+use super::addresses::Addresses;
 use super::app::App;
 use super::connection::{Connection, Readiness};
 use super::settings::Settings;
@@ -32,13 +33,15 @@ const fn unary(name: &'static str) -> MethodDescriptor {
 /// Serves the tunnel on a server of ucrpc that you build yourself, for a tower service such as tonic's `Routes` or axum's `Router`.
 ///
 /// Give it the service with all its layers. Each call runs as a task of tokio, and its headers may have 16 KiB. The server's own
-/// limits apply too, such as `max_streams`. Its status pages and metrics show the names of the gRPC methods.
+/// limits apply too, such as `max_streams` and those for unread messages. Its status pages and metrics show the
+/// names of the gRPC methods.
 ///
 /// Such a server does not pass gRPC to the service, so clients make their channel with `Channel::from`. To have both on one
 /// port, give the service to [`Server::serve`](crate::transport::Server::serve) instead.
 pub struct Tunnel {
     app: Mutex<App>,
     settings: Arc<Settings>,
+    addresses: Addresses,
     runtime: Handle,
 }
 
@@ -55,16 +58,17 @@ impl Tunnel {
         S::Future: Send,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        Self::with_settings(App::new(service), Settings::default())
+        Self::with_settings(App::new(service), Settings::default(), Addresses::default())
     }
 
-    pub(super) fn with_settings(app: App, settings: Settings) -> Self {
-        Self { app: Mutex::new(app), settings: Arc::new(settings), runtime: Handle::current() }
+    pub(super) fn with_settings(app: App, settings: Settings, addresses: Addresses) -> Self {
+        Self { app: Mutex::new(app), settings: Arc::new(settings), addresses, runtime: Handle::current() }
     }
 
     fn connection(&self, context: &CallContext) -> Result<Arc<Connection>, Status> {
         let peer = context.peer();
-        match connection_state(peer, || Connection::new(peer, self.app.lock().clone(), self.settings.clone())) {
+        let open = || Connection::new(peer, self.app.lock().clone(), self.settings.clone(), &self.addresses);
+        match connection_state(peer, open) {
             Some(connection) => connection.clone(),
             None => Err(Status::invalid_argument("the tunnel needs ucrpc's own protocol")),
         }

@@ -69,7 +69,8 @@ mod tests {
     use http::{Request, Response};
 
     use super::*;
-    use crate::wire::head::{AGENT, Malformed};
+    use crate::options::AGENT;
+    use crate::wire::head::Malformed;
 
     fn draw_headers(rng: &mut Rng) -> HeaderMap {
         let mut headers = HeaderMap::new();

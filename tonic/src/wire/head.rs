@@ -5,8 +5,7 @@ use http::header::{CONTENT_TYPE, TE, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http::{request, response};
 
-/// tonic does not export its exact version.
-pub(crate) const AGENT: &str = "tonic/0.14";
+use crate::options::AGENT;
 
 /// The headers whose index stands for them.
 static COMMON: [(HeaderName, HeaderValue); 4] = [

@@ -1,27 +1,23 @@
 //! All ways from an endpoint to a channel. Each decides whether the channel may use the tunnel.
 
 use std::hash::Hash;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Uri, uri::InvalidUri};
 use hyper::rt::{Executor, Read, Write};
 use hyper_util::rt::TokioExecutor;
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::sync::mpsc;
 use tonic::transport::{self as grpc, Error, channel::Change};
 use tower::Service;
-use ucrpc_transport::lock::Mutex;
 
 use super::Endpoint;
 use crate::calling::channel::Channel;
-use crate::calling::dial::Dialler;
-use crate::calling::exchange::Exchanges;
-use crate::calling::paths::{Choice, Paths};
-use crate::calling::probe::Prober;
+use crate::calling::connector::Connector;
 use crate::error::transport_error;
 use crate::{BoxError, BoxFuture};
 
-const CONNECTOR: &str = "a connector may lead anywhere";
+const CONNECTOR: &str = "a connector may lead anywhere: allow it with `tunnel_with_connector`";
+const WRAPPED: &str = "the connector's sockets are not tokio's `TcpStream`, and the tunnel would bypass their wrapper";
 const BALANCED: &str = "tonic balances the channel: use `Channel::from` with a cluster of ucrpc";
 const TLS_WITH_CONNECTOR: &str = "`tls` cannot guard a connector: use `tls_config`";
 
@@ -33,26 +29,16 @@ impl Endpoint {
     ///
     /// Only if gRPC cannot connect.
     pub async fn connect(&self) -> Result<Channel, Error> {
-        if let Some(reason) = self.obstacle() {
-            return Ok(Channel::only_grpc(self.open(self.limited()).await?, reason));
-        }
-
-        let grpc = self.open(self.grpc.clone()).await?;
-        let prober = Prober::new(self.dialler());
-        prober.tunnel().await;
-        Ok(self.with_tunnel(prober, grpc))
+        self.open(None).await
     }
 
     /// Returns a channel whose first call asks for the tunnel, and waits as [`Self::connect`] does. It opens a connection for gRPC only
     /// when it needs one.
     pub fn connect_lazy(&self) -> Channel {
-        match self.obstacle() {
-            Some(reason) => Channel::only_grpc(self.open_lazily(self.limited()), reason),
-            None => self.with_tunnel(Prober::new(self.dialler()), self.open_lazily(self.grpc.clone())),
-        }
+        self.open_lazily(None)
     }
 
-    /// Connects through `connector`, which keeps the channel on gRPC.
+    /// Connects through `connector`, which keeps the channel on gRPC without [`Self::tunnel_with_connector`].
     pub async fn connect_with_connector<C>(&self, connector: C) -> Result<Channel, Error>
     where
         C: Service<Uri> + Send + 'static,
@@ -61,7 +47,10 @@ impl Endpoint {
         BoxError: From<C::Error> + Send,
     {
         self.check_connector()?;
-        Ok(Channel::only_grpc(self.limited().connect_with_connector(connector).await?, CONNECTOR))
+        match self.share(connector) {
+            Ok(shared) => self.open(Some(shared)).await,
+            Err((own, reason)) => Ok(Channel::only_grpc(self.limited().connect_with_connector(own).await?, reason)),
+        }
     }
 
     /// As [`Self::connect_with_connector`], but the first call connects.
@@ -72,43 +61,38 @@ impl Endpoint {
         C::Future: Send,
         BoxError: From<C::Error> + Send,
     {
-        let grpc = self.refuse_connector().unwrap_or_else(|| self.limited().connect_with_connector_lazy(connector));
-        Channel::only_grpc(grpc, CONNECTOR)
+        self.open_lazily_with(connector, |own| self.limited().connect_with_connector_lazy(own))
     }
 
-    /// Why the channel must stay on gRPC.
-    fn obstacle(&self) -> Option<&'static str> {
-        if let Some(reason) = self.options.obstacle() {
-            Some(reason)
-        } else if self.is_unix {
-            Some("the address is a Unix socket")
-        } else if self.uri().scheme().is_none() || self.origin.scheme().is_none() {
-            Some("the URI has no scheme")
-        } else if self.uri().scheme_str() == Some("https") && self.options.tls.is_none() {
-            Some("the tunnel needs `tls` for an https:// address")
-        } else if self.has_executor {
-            Some("the endpoint has its own executor")
-        } else if !self.get_tcp_nodelay() {
-            Some("`tcp_nodelay` is off")
-        } else {
-            None
+    fn open_lazily_with<C>(&self, connector: C, only_grpc: impl FnOnce(C) -> grpc::Channel) -> Channel
+    where
+        C: Service<Uri, Error: Into<BoxError>, Future: Send> + Send + 'static,
+    {
+        if let Some(refusing) = self.refuse_tls(TLS_WITH_CONNECTOR) {
+            return Channel::only_grpc(refusing, TLS_WITH_CONNECTOR);
+        }
+        match self.share(connector) {
+            Ok(shared) => self.open_lazily(Some(shared)),
+            Err((own, reason)) => Channel::only_grpc(only_grpc(own), reason),
         }
     }
 
-    fn with_tunnel(&self, prober: Arc<Prober>, grpc: grpc::Channel) -> Channel {
-        let scheme = self.origin.scheme_str().unwrap_or_default();
-        let authority = self.origin.authority().map_or("", |authority| authority.as_str());
-        let exchanges = Exchanges {
-            origin: format!("{scheme}://{authority}"),
-            agent: self.agent.clone(),
-            options: self.options.clone(),
-            runtime: Handle::current(),
-        };
-        Channel::with_paths(Paths { exchanges, choice: Choice::Either(prober, grpc) }, self.limits)
+    /// Shares a connector with the tunnel, or gives it back with the reason.
+    fn share<C>(&self, connector: C) -> Result<Connector, (C, &'static str)>
+    where
+        C: Service<Uri, Error: Into<BoxError>, Future: Send> + Send + 'static,
+    {
+        if !self.tunnels_connector {
+            return Err((connector, CONNECTOR));
+        }
+        match self.obstacle() {
+            Some(reason) => Err((connector, reason)),
+            None => Connector::new(connector).map_err(|own| (own, WRAPPED)),
+        }
     }
 
     /// tonic's endpoint for a channel without the tunnel, where tonic applies the limits itself.
-    fn limited(&self) -> grpc::Endpoint {
+    pub(super) fn limited(&self) -> grpc::Endpoint {
         let mut grpc = self.grpc.clone();
         if let Some(calls) = self.limits.concurrency {
             grpc = grpc.concurrency_limit(calls);
@@ -119,37 +103,8 @@ impl Endpoint {
         grpc
     }
 
-    async fn open(&self, grpc: grpc::Endpoint) -> Result<grpc::Channel, Error> {
-        if self.options.tls.is_some() {
-            grpc::Channel::connect(self.dialler(), grpc).await
-        } else {
-            grpc.connect().await
-        }
-    }
-
-    fn open_lazily(&self, grpc: grpc::Endpoint) -> grpc::Channel {
-        if self.options.tls.is_some() { grpc::Channel::new(self.dialler(), grpc) } else { grpc.connect_lazy() }
-    }
-
-    fn dialler(&self) -> Dialler {
-        let dialler = Dialler::new(&self.grpc, self.options.clone(), self.local_address);
-        if self.options.has_tonic_tls {
-            dialler.refusing("the endpoint has both `tls` and `tls_config`: remove one")
-        } else if self.is_unix {
-            dialler.refusing("`tls` cannot guard a `unix:` address")
-        } else {
-            dialler
-        }
-    }
-
     fn check_connector(&self) -> Result<(), Error> {
         if self.options.tls.is_some() { Err(transport_error(TLS_WITH_CONNECTOR)) } else { Ok(()) }
-    }
-
-    /// Returns a channel whose calls all fail, if a connector would bypass the endpoint's TLS.
-    fn refuse_connector(&self) -> Option<grpc::Channel> {
-        self.check_connector().err()?;
-        Some(grpc::Channel::new(self.dialler().refusing(TLS_WITH_CONNECTOR), self.limited()))
     }
 
     fn into_balanced(self) -> grpc::Endpoint {
@@ -157,7 +112,7 @@ impl Endpoint {
             return self.limited();
         }
 
-        ucrpc_transport::log!(error, "`tls` cannot guard a balanced channel, so its calls fail: use `tls_config`");
+        crate::platform::log!(error, "`tls` cannot guard a balanced channel, so its calls fail: use `tls_config`");
         // It has no host, so tonic fails each call without a connection.
         grpc::Endpoint::from_static("/")
     }
@@ -179,7 +134,7 @@ impl Channel {
         Uri::from_maybe_shared(uri.into()).map(Endpoint::from)
     }
 
-    /// Returns a lazy channel that uses `connector` as it is, and stays on gRPC.
+    /// Returns a lazy channel that uses `connector` as it is. It stays on gRPC without [`Endpoint::tunnel_with_connector`].
     pub fn new<C>(connector: C, endpoint: Endpoint) -> Self
     where
         C: Service<Uri> + Send + 'static,
@@ -187,8 +142,7 @@ impl Channel {
         C::Future: Send,
         C::Response: Read + Write + Unpin + Send + 'static,
     {
-        let grpc = endpoint.refuse_connector().unwrap_or_else(|| grpc::Channel::new(connector, endpoint.limited()));
-        Self::only_grpc(grpc, CONNECTOR)
+        endpoint.open_lazily_with(connector, |own| grpc::Channel::new(own, endpoint.limited()))
     }
 
     /// As [`Self::new`], but it connects at once.
@@ -200,7 +154,10 @@ impl Channel {
         C::Response: Read + Write + Unpin + Send + 'static,
     {
         endpoint.check_connector()?;
-        Ok(Self::only_grpc(grpc::Channel::connect(connector, endpoint.limited()).await?, CONNECTOR))
+        match endpoint.share(connector) {
+            Ok(shared) => endpoint.open(Some(shared)).await,
+            Err((own, reason)) => Ok(Self::only_grpc(grpc::Channel::connect(own, endpoint.limited()).await?, reason)),
+        }
     }
 
     /// Balances calls over these endpoints, with gRPC. For the tunnel, make the channel from a cluster of ucrpc.
@@ -226,9 +183,9 @@ impl Channel {
         E: Executor<BoxFuture<()>> + Send + Sync + 'static,
     {
         // tonic gives its executor one task, the balancer.
-        let balancer = Arc::new(Mutex::new(None));
-        let (grpc, converted) = grpc::Channel::balance_channel_with_executor(capacity, Keep(balancer.clone()));
-        let balancer = balancer.lock().take().expect("tonic has started its balancer");
+        let (keep, mut kept) = mpsc::unbounded_channel();
+        let (grpc, converted) = grpc::Channel::balance_channel_with_executor(capacity, Keep(keep));
+        let balancer = kept.try_recv().expect("tonic has started its balancer");
 
         // The changes go first in that same task, so that a call does not overtake them.
         let (sender, changes) = mpsc::channel(capacity);
@@ -244,11 +201,11 @@ impl Channel {
 }
 
 /// An executor that only keeps its task.
-struct Keep(Arc<Mutex<Option<BoxFuture<()>>>>);
+struct Keep(mpsc::UnboundedSender<BoxFuture<()>>);
 
 impl Executor<BoxFuture<()>> for Keep {
     fn execute(&self, task: BoxFuture<()>) {
-        *self.0.lock() = Some(task);
+        _ = self.0.send(task);
     }
 }
 

@@ -122,11 +122,15 @@ pub async fn nothing_goes_without_the_tls_that_was_set() {
         guarded().tcp_nodelay(false).connect_lazy(),
         guarded().tls_config(keys.client()).unwrap().connect_lazy(),
         guarded().connect_with_connector_lazy(connector()),
+        guarded().tunnel_with_connector(true).connect_with_connector_lazy(connector()),
         Channel::new(connector(), guarded()),
         Channel::balance_list([guarded()].into_iter()),
     ] {
         assert_refused(channel).await;
     }
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    assert!(Server::builder().tls(keys.ours()).share(listener, service()).is_err());
 
     let both = serve!(from Server::builder().tls(keys.ours()).tls_config(keys.server()).unwrap());
     assert!(both.task.await.unwrap().is_err());

@@ -1,17 +1,39 @@
 //! Drawn conversations, of which both ends must see the same with tonic and with this crate. `UCRPC_SEED` repeats one.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use fastrand::Rng;
 use futures::{StreamExt, stream};
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Semaphore, mpsc::UnboundedSender};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::bed::Build;
-use crate::puppet::{Client, Handler, Note, carrier, panic, pipe, start};
+use crate::puppet::{Client, Handler, Note, Replies, carrier, note, panic, pipe, sized, start};
 
 /// Lets no conversation wait for another in HTTP/2.
 const WINDOW: u32 = 1 << 30;
+
+/// So many seeds in a row share a connection.
+const GROUP: u64 = 25;
+
+/// What one side has set.
+#[derive(Clone, Copy)]
+struct Settings {
+    window: u32,
+    ping: Option<Duration>,
+}
+
+impl Settings {
+    fn draw(rng: &mut Rng) -> Self {
+        // Without ucrpc's handshake, a keepalive means gRPC.
+        let pings = rng.bool() && Build::New.carrier() != "tcp";
+        let window = rng.choice([64 << 10, 1 << 20, 8 << 20, 20 << 20]).unwrap();
+        Self { window, ping: pings.then_some(Duration::from_millis(rng.u64(5..50))) }
+    }
+}
 
 pub async fn both_ends_see_what_they_see_with_tonic() {
     let seeds = match std::env::var("UCRPC_SEED") {
@@ -19,11 +41,30 @@ pub async fn both_ends_see_what_they_see_with_tonic() {
         Err(_) => Vec::from_iter(0..testkit::scale::scaled(200, 1000)),
     };
 
+    for group in seeds.chunk_by(|a, b| a / GROUP == b / GROUP) {
+        compare(group).await;
+    }
+}
+
+async fn compare(seeds: &[u64]) {
+    let mut rng = Rng::with_seed(seeds[0] / GROUP);
+    let [up, down] = [(); 2].map(|()| Settings::draw(&mut rng));
+
     let mut logs = Vec::new();
     for build in [Build::Old, Build::New] {
-        let server = serve!(build, .initial_connection_window_size(WINDOW));
-        let client = connect!(build, server.address, .initial_connection_window_size(WINDOW).http2_max_local_error_reset_streams(None));
-        let conversations = stream::iter(&seeds).map(|&seed| converse(build, client.clone(), seed));
+        let server = serve!(build, .initial_connection_window_size(WINDOW).initial_stream_window_size(up.window)
+            .http2_keepalive_interval(up.ping));
+        let client = match down.ping {
+            Some(ping) => {
+                connect!(build, server.address, .initial_connection_window_size(WINDOW).initial_stream_window_size(down.window)
+                .http2_max_local_error_reset_streams(None).http2_keep_alive_interval(ping))
+            }
+            None => {
+                connect!(build, server.address, .initial_connection_window_size(WINDOW).initial_stream_window_size(down.window)
+                .http2_max_local_error_reset_streams(None))
+            }
+        };
+        let conversations = stream::iter(seeds).map(|&seed| converse(build, client.clone(), seed, [up, down]));
         logs.push(conversations.buffered(8).collect::<Vec<_>>().await);
 
         // A stream that was left open would keep it from stopping.
@@ -36,14 +77,14 @@ pub async fn both_ends_see_what_they_see_with_tonic() {
     }
 }
 
-async fn converse(build: Build, mut client: Client, seed: u64) -> Vec<String> {
+async fn converse(build: Build, mut client: Client, seed: u64, readers: [Settings; 2]) -> Vec<String> {
     let mut rng = Rng::with_seed(seed);
     let is_compressed = rng.u8(..8) == 0;
     if is_compressed {
         client = client.send_compressed(Gzip).accept_compressed(Gzip);
     }
 
-    let mut conversation = Conversation { rng, is_compressed, log: Vec::new() };
+    let mut conversation = Conversation { rng, is_compressed, readers, log: Vec::new() };
     let ended = tokio::time::timeout(crate::PATIENCE / 2, conversation.run(build, &client)).await;
     assert!(ended.is_ok(), "seed {seed} hangs with {build:?} after {:#?}", conversation.log);
     conversation.log
@@ -56,18 +97,35 @@ struct Flow {
     reader: Option<Streaming<Note>>,
     /// The messages, and the end, that were sent and not read.
     unread: usize,
+    /// Gets a permit when the transport takes the last message of a burst.
+    bursts: Arc<Semaphore>,
+}
+
+impl Flow {
+    fn new(is_reply: bool) -> (Self, Replies) {
+        let (sender, notes) = pipe::<Result<Note, Status>>();
+        let bursts = Arc::new(Semaphore::new(0));
+        let flow = Self { is_reply, sender: Some(sender), reader: None, unread: 0, bursts: bursts.clone() };
+        let notes = notes.inspect(move |note| {
+            if note.as_ref().is_ok_and(|note| note.text == "last") {
+                bursts.add_permits(1);
+            }
+        });
+        (flow, notes.boxed())
+    }
 }
 
 struct Conversation {
     rng: Rng,
     is_compressed: bool,
+    /// The server's and the client's.
+    readers: [Settings; 2],
     log: Vec<String>,
 }
 
 impl Conversation {
     async fn run(&mut self, build: Build, client: &Client) {
-        let (sender, notes) = pipe();
-        let mut requests = Flow { is_reply: false, sender: Some(sender), reader: None, unread: 0 };
+        let (mut requests, notes) = Flow::new(false);
         self.write(&mut requests);
         self.may_end(&mut requests, 2);
 
@@ -82,8 +140,7 @@ impl Conversation {
             self.step(&mut requests).await;
         }
 
-        let (sender, notes) = pipe();
-        let mut replies = Flow { is_reply: true, sender: Some(sender), reader: None, unread: 0 };
+        let (mut replies, notes) = Flow::new(true);
         self.write(&mut replies);
         self.may_end(&mut replies, 2);
         let notes = notes.map(|note| if note.as_ref().is_ok_and(|note| note.text == "panic") { panic() } else { note });
@@ -125,7 +182,7 @@ impl Conversation {
         match (&replies.sender, &mut replies.reader) {
             (Some(sender), Some(reader)) if self.rng.bool() => {
                 requests.reader = None;
-                _ = sender.send(Ok(crate::puppet::note("panic")));
+                _ = sender.send(Ok(note("panic")));
                 self.log.push(format!("{:?}", reader.message().await.map_err(|status| status.code())));
                 abandon(requests).await;
             }
@@ -142,7 +199,13 @@ impl Conversation {
             return;
         }
 
+        if self.rng.u8(..16) == 0 && !self.is_compressed {
+            self.read_late(flow).await;
+        }
         self.write(flow);
+        if self.rng.u8(..16) == 0 {
+            tokio::time::sleep(Duration::from_millis(self.rng.u64(..60))).await;
+        }
         if !flow.is_reply {
             // If the replies were dropped, the end resets the stream, and HTTP/2 discards what has not left yet.
             self.read(flow).await;
@@ -153,6 +216,19 @@ impl Conversation {
             self.log.push(format!("dropped, reply: {}", flow.is_reply));
             flow.reader = None;
         }
+    }
+
+    /// Reads only when the writer has sent a burst. HTTP/2 may not have given back half of the window yet, so the burst is smaller.
+    async fn read_late(&mut self, flow: &mut Flow) {
+        self.read(flow).await;
+        let Some(sender) = &flow.sender else { return };
+        let window = self.readers[usize::from(flow.is_reply)].window as usize;
+        for note in std::iter::repeat_n(sized(window / 50), 20).chain([note("last")]) {
+            _ = sender.send(Ok(note));
+            flow.unread += 1;
+        }
+        flow.bursts.acquire().await.unwrap().forget();
+        self.read(flow).await;
     }
 
     fn write(&mut self, flow: &mut Flow) {

@@ -9,6 +9,9 @@ mod conversations;
 mod mixing;
 mod parity;
 mod puppet;
+mod runtimes;
+mod sockets;
+mod windows;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -39,7 +42,10 @@ struct Case {
 
 macro_rules! case {
     (parity::$name:ident, $backends:expr) => {
-        Case { name: stringify!($name), backends: $backends, run: || Box::pin(with_both(parity::$name)) }
+        case!(both parity::$name, $backends)
+    };
+    (both $module:ident::$name:ident, $backends:expr) => {
+        Case { name: stringify!($name), backends: $backends, run: || Box::pin(with_both($module::$name)) }
     };
     ($module:ident::$name:ident, $backends:expr) => {
         Case { name: stringify!($name), backends: $backends, run: || Box::pin($module::$name()) }
@@ -64,6 +70,21 @@ const CASES: &[Case] = &[
     case!(parity::a_killed_server_breaks_its_calls, APART),
     case!(parity::a_keepalive_gives_a_paused_server_up, &[SHM, CARD, REMOTE]),
     case!(parity::a_connection_ends_at_its_age, &[SHM]),
+    case!(both windows::a_writer_fills_the_window_of_its_reader, ALL),
+    case!(windows::writers_wait_at_the_limit_while_calls_go_on, ALL),
+    case!(windows::a_wide_stream_leaves_room_for_the_others, &[SHM]),
+    case!(windows::a_writer_without_credit_loses_its_stream, &[SHM]),
+    case!(windows::a_paused_client_gets_all_its_responses, &[TCP]),
+    case!(both runtimes::a_keepalive_gives_a_stuck_server_up, &[SHM, CARD]),
+    case!(both runtimes::a_keepalive_gives_a_stuck_client_up, &[SHM, CARD]),
+    case!(both runtimes::a_runtime_needs_no_timers, &[SHM]),
+    case!(both runtimes::a_paused_clock_means_grpc, &[SHM]),
+    case!(sockets::axum_shares_its_port, ALL),
+    case!(sockets::a_loop_around_hyper_shares_its_port, &[SHM]),
+    case!(sockets::every_socket_comes_from_the_connector, ALL),
+    case!(sockets::live_clients_from_one_port_have_different_addresses, &[SHM]),
+    case!(sockets::a_tunnel_keeps_no_connection_for_grpc, &[TCP]),
+    case!(sockets::a_timeout_includes_the_wait_for_the_tunnel, &[SHM]),
     case!(mixing::upgrades_and_rollbacks_fail_no_call, APART),
     case!(mixing::a_rollback_after_a_kill_fails_no_call, APART),
     case!(mixing::busy_callers_run_each_call_once, ALL),

@@ -294,6 +294,8 @@ pub async fn a_killed_server_breaks_its_calls(build: Build) {
         drop(server);
     };
     let (hanging, ()) = tokio::join!(ask(&client, "hang"), kill);
+    let status: &(dyn std::error::Error + 'static) = hanging.as_ref().unwrap_err();
+    assert!(std::iter::successors(Some(status), |error| (*error).source()).any(|error| error.is::<std::io::Error>()));
     assert_eq!([code(hanging), code(replies.message().await)], [Code::Unknown; 2]);
 
     // tonic cancels the calls that it sends before it has noticed.
