@@ -143,6 +143,13 @@ pub(crate) const OLD_RUST_FOR_AARCH64: Need =
     conda("rust-aarch64", "--no-deps rust-std-aarch64-unknown-linux-gnu=1.85", || {
         tools().join("rust-aarch64/lib/rustlib").is_dir()
     });
+/// A compiler with the standard libraries of macOS and Windows.
+pub(crate) const FOREIGN_RUST: Need = conda(
+    "rust-foreign",
+    "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-std-aarch64-apple-darwin=1.94.0 \
+     rust-std-x86_64-pc-windows-msvc=1.94.0",
+    || works("target/tools/rust-foreign/bin/rustc --version"),
+);
 /// The compiler of releases, with the standard libraries of both architectures.
 pub(crate) const DIST_RUST: Need = conda(
     "rust-dist",

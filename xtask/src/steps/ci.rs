@@ -5,9 +5,9 @@ use super::{
     step::{FULL_COUNTS, Long, STEP, Step},
 };
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, MDBOOK, NAMESPACES,
-    NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VENV,
-    VERBS_HEADERS,
+    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE, MDBOOK,
+    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS,
+    VENV, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -154,6 +154,13 @@ pub(super) const STEPS: &[Step] = &[
         about: "tonic, hyper, axum, tarpc and a Redis client over ucrpc-net",
         needs: &[UCX, REDIS],
         lines: &["cargo test --workspace --test net -- --include-ignored --skip=over_the_lanes_of_ucx_tls"],
+        ..STEP
+    },
+    Step {
+        name: "elsewhere",
+        about: "ucrpc-tonic compiles for macOS and Windows, without the core",
+        needs: &[FOREIGN_RUST],
+        builds: &["sh xtask/scripts/tonic-elsewhere.sh"],
         ..STEP
     },
     Step {
