@@ -89,7 +89,7 @@ struct Bed {
 impl Bed {
     async fn start() -> Self {
         let (service, seen) = Service::new(Way::Tokio);
-        let server = Server::builder().service(EchoServer::new(service)).on(&dispatcher());
+        let server = Server::builder().service(EchoServer::new(service)).on(dispatcher());
         let server = server.transport(ListenConfig::default().connection(connection()));
         let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
 
