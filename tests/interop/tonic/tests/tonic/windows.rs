@@ -125,13 +125,13 @@ pub async fn writers_wait_at_the_limit_while_calls_go_on() {
         }
         unread.read_one_by_one().await;
 
-        // Streams that are dropped give their room and their credit back.
+        // Streams that are dropped give their room and their credit back. Their writers may use that credit too, so only the room is certain.
         for _ in 0..3 {
             let mut dropped = Unread::new(&client, direction);
             for _ in 0..12 {
                 dropped.add(2 * MIB).await;
             }
-            dropped.reaches(CREDIT).await;
+            dropped.reaches(4 * MIB).await;
         }
     }
 }
