@@ -8,7 +8,7 @@ use std::{
 
 use testkit::{certs::Authority, process::Process, releases};
 
-const TODAY: &str = env!("CARGO_BIN_EXE_tonic-program");
+const TODAY: &str = env!("CARGO_BIN_EXE_tonic_program");
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
