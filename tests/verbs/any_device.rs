@@ -6,6 +6,7 @@ use futures_util::{StreamExt, future::join_all, stream};
 use libtest_mimic::Trial;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use testkit::{
+    backends::hosts_lane,
     bed::with_long_deadlines,
     child::{self, Peer, parent_line},
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, UNTIL_OPEN, Way},
@@ -22,7 +23,10 @@ const PAUSE: &str = "a_paused_client_holds_up_nobody_and_loses_nothing";
 const KILL: &str = "a_killed_client_holds_up_nobody_and_is_forgotten";
 const CROWD: &str = "a_crowd_of_connections_gets_rdma";
 
-const PATIENCE: Duration = Duration::from_secs(120);
+/// The host's device may be that of an emulated guest.
+pub fn patience() -> Duration {
+    Duration::from_secs(if hosts_lane().is_some() { 600 } else { 120 })
+}
 
 pub fn trials() -> Vec<Trial> {
     [PAUSE, KILL, CROWD].map(|case| child::trial(format!("any-device/{case}"), &[])).into()
@@ -39,7 +43,7 @@ fn connection() -> ConnectionConfig {
 }
 
 async fn connect(dispatcher: &Dispatcher, address: &str) -> EchoClient {
-    let channel = Channel::builder(address).on(dispatcher).transport(connection()).timeout(PATIENCE);
+    let channel = Channel::builder(address).on(dispatcher).transport(connection()).timeout(patience());
     let channel = channel.connect().await.expect("a connection");
     channel.connected().await.expect("a connection");
     EchoClient::new(channel)
@@ -105,14 +109,14 @@ impl Bed {
         other.write_line(&format!("{}\n{connections}\n{calls_on_each}", self.server.address()));
 
         let have_arrived = || Seen::get(&self.seen.started) == connections * calls_on_each;
-        Wait::up_to(PATIENCE).until("all calls arrive", have_arrived).await;
+        Wait::up_to(patience()).until("all calls arrive", have_arrived).await;
         other
     }
 
     async fn answer_other_client(&self) {
         self.seen.gate.send_replace(true);
         let have_ended = || Seen::get(&self.seen.ended) == Seen::get(&self.seen.started);
-        Wait::up_to(PATIENCE).until("all handlers end", have_ended).await;
+        Wait::up_to(patience()).until("all handlers end", have_ended).await;
     }
 
     async fn check_old_and_new_connection(&self) {
@@ -141,7 +145,7 @@ async fn pause(bed: Bed) {
 async fn kill(bed: Bed) {
     // It dies while the server's card has sends for it.
     drop(bed.pause_other_client().await);
-    Wait::up_to(PATIENCE).until("its connections end", || bed.server.connection_infos().len() == 1).await;
+    Wait::up_to(patience()).until("its connections end", || bed.server.connection_infos().len() == 1).await;
     bed.check_old_and_new_connection().await;
 }
 

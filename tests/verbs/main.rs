@@ -21,7 +21,7 @@ use libtest_mimic::Trial;
 use testkit::child;
 
 fn main() -> ExitCode {
-    child::main(trials, run, Duration::from_secs(150))
+    child::main(trials, run, any_device::patience() + Duration::from_secs(30))
 }
 
 fn trials() -> Vec<Trial> {
