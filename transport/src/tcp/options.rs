@@ -66,7 +66,9 @@ pub(crate) fn set_keepalive(socket: &SockRef<'_>, keepalive: &Keepalive) -> io::
     // The last probe is given up one interval after it was sent, and the first one sent one interval after the last sign of life.
     let intervals = keepalive.deadline.as_millis().div_ceil(interval.as_millis());
     let probes = intervals.saturating_sub(1).clamp(1, u128::from(MAX_PROBES)) as u32;
-    let probing = TcpKeepalive::new().with_time(interval).with_interval(interval).with_retries(probes);
+    // A single probe may be lost, so two share its time.
+    let between = if probes == 1 { (interval / 2).max(Duration::from_secs(1)) } else { interval };
+    let probing = TcpKeepalive::new().with_time(interval).with_interval(between).with_retries(probes.max(2));
     socket.set_tcp_keepalive(&probing)
 }
 

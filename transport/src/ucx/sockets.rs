@@ -73,15 +73,59 @@ pub(crate) fn bytes_sent(socket: &impl AsRawFd) -> u64 {
     tcp_info(socket).map_or(0, |info| info[25].saturating_sub(info[26]))
 }
 
-/// How long ago a TCP peer acknowledged anything, if it has not acknowledged the last packet yet. A peer that does not read
-/// acknowledges packets all the same.
+/// How long ago a TCP peer acknowledged anything, if it [owes an answer](Acks::is_owed). A peer that does not read acknowledges
+/// packets all the same.
 pub(crate) fn unanswered(socket: &impl AsRawFd) -> Option<Duration> {
-    let info = tcp_info(socket)?;
-    let byte = |at: usize| info[at / 8].to_ne_bytes()[at % 8];
-    let word = |at: usize| u32::from_ne_bytes(std::array::from_fn(|i| byte(at + i)));
-    // `tcpi_probes`, `tcpi_unacked`, and how long ago the last acknowledgement came and the last data went.
-    let (probes, unacked, heard, said) = (byte(3), word(24), word(56), word(44));
-    (probes > 0 || unacked > 0 && heard > said).then(|| Duration::from_millis(heard.into()))
+    Acks::of(socket).filter(Acks::is_owed).map(|acks| acks.heard)
+}
+
+/// What the kernel knows about a TCP peer's acknowledgements.
+#[derive(Debug, Default)]
+struct Acks {
+    /// Window probes or keepalive probes since the last acknowledgement.
+    probes: u8,
+    has_unacked_data: bool,
+    /// The retransmission timeout, which each retransmission doubles.
+    rto: Duration,
+    /// How long ago the last acknowledgement came, and the last data went.
+    heard: Duration,
+    said: Duration,
+}
+
+impl Acks {
+    /// The first window probes follow each other faster than Linux answers them (`tcp_invalid_ratelimit`).
+    const EARLY_PROBES: Duration = Duration::from_secs(2);
+    /// Below this timeout, a lost packet is repeated well within the keepalive's deadline.
+    const SHORT_RTO: Duration = Duration::from_secs(1);
+    /// Linux's `TCP_RTO_MAX`.
+    const MAX_RTO: Duration = Duration::from_secs(120);
+
+    fn of(socket: &impl AsRawFd) -> Option<Self> {
+        let info = tcp_info(socket)?;
+        let byte = |at: usize| info[at / 8].to_ne_bytes()[at % 8];
+        let word = |at: usize| u64::from(u32::from_ne_bytes(std::array::from_fn(|i| byte(at + i))));
+        // `tcpi_probes`, `tcpi_unacked`, `tcpi_rto`, `tcpi_last_ack_recv` and `tcpi_last_data_sent`.
+        Some(Self {
+            probes: byte(3),
+            has_unacked_data: word(24) > 0,
+            rto: Duration::from_micros(word(8)),
+            heard: Duration::from_millis(word(56)),
+            said: Duration::from_millis(word(44)),
+        })
+    }
+
+    /// Whether the peer's silence counts. While its window is closed, the kernel's packets are up to two minutes apart. One of them may
+    /// be lost, so it takes two without an answer.
+    fn is_owed(&self) -> bool {
+        let last_interval = match self.rto {
+            rto if rto < Self::SHORT_RTO => Duration::ZERO,
+            rto if rto < Self::MAX_RTO => rto / 2,
+            rto => rto,
+        };
+        // The kernel's timers fire up to an eighth late.
+        let owes_for_data = self.has_unacked_data && self.heard > self.said + last_interval * 5 / 4;
+        owes_for_data || (self.probes >= 2 && self.heard >= Self::EARLY_PROBES)
+    }
 }
 
 /// How many retransmission timeouts in a row a TCP socket has had.
@@ -112,10 +156,52 @@ fn parse(text: &str) -> Vec<RawFd> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
+    use std::{
+        io::Write,
+        net::{TcpListener, TcpStream},
+    };
+
+    use socket2::{SockFilter, SockRef};
 
     use super::*;
-    use crate::event::poller::{Key, Poller};
+    use crate::{
+        event::poller::{Key, Poller},
+        testkit::wait::Wait,
+    };
+
+    #[test]
+    fn a_peer_with_a_closed_window_may_miss_one_probe_but_not_two() {
+        const BPF_RET: u16 = 6;
+        let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
+        let mut socket = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
+        let (peer, _) = listener.accept().expect("accepts");
+        socket.set_nonblocking(true).expect("a socket");
+        while socket.write(&[0; 1 << 16]).is_ok() {}
+
+        let wait = Wait::up_to(Duration::from_secs(100));
+        let acks = || Acks::of(&socket).expect("tcp");
+        let is_slow = |acks: Acks| acks.probes == 0 && acks.said > acks.heard + Duration::from_secs(1);
+        wait.blocking("the probes are seconds apart", || is_slow(acks()));
+        SockRef::from(&peer).attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).expect("a filter that drops all");
+
+        wait.blocking("the peer counts as silent", || unanswered(&socket));
+        assert!(acks().probes >= 2, "{:?}", acks());
+    }
+
+    #[test]
+    fn a_peer_may_miss_one_slow_retransmission_but_not_two() {
+        let ms = Duration::from_millis;
+        let is_owed = |rto, heard| Acks { has_unacked_data: true, rto, heard, ..Acks::default() }.is_owed();
+        let timeouts: Vec<_> = (0..14).map(|doublings| ms(204 << doublings).min(Acks::MAX_RTO)).collect();
+
+        for (sent, rto) in timeouts.iter().copied().enumerate().skip(1) {
+            assert!(is_owed(rto, timeouts[..sent].iter().sum()), "a lost host, {rto:?}");
+            if rto > ms(1000) {
+                assert!(!is_owed(rto, timeouts[sent - 1] * 9 / 8), "one loss, {rto:?}");
+                assert!(is_owed(rto, timeouts[sent - 1] + timeouts[sent - 2]), "two losses, {rto:?}");
+            }
+        }
+    }
 
     #[test]
     fn an_epoll_set_lists_its_descriptors() {

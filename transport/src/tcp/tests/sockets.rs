@@ -158,7 +158,7 @@ fn options_are_set_on_both_ends() {
     assert!(!SockRef::from(&server).keepalive().unwrap() && SockRef::from(&server).tcp_nodelay().unwrap());
     // Keepalive is set after the first bytes have revealed the protocol. Extreme values are clamped.
     client.set_keepalive(&Keepalive { interval: Duration::ZERO, deadline: Duration::ZERO }).unwrap();
-    assert_eq!(SockRef::from(&client).tcp_keepalive_retries().unwrap(), 1);
+    assert_eq!(SockRef::from(&client).tcp_keepalive_retries().unwrap(), 2, "one probe may be lost");
     server.set_keepalive(&Keepalive { interval: Duration::MAX, deadline: Duration::from_secs(1 << 20) }).unwrap();
     assert_eq!(SockRef::from(&server).tcp_keepalive_time().unwrap(), Duration::from_secs(32_767));
 }
