@@ -84,7 +84,7 @@ impl Core {
     pub(crate) fn on_bell(&mut self, key: Key) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let Some(Link::Shm(link)) = conn.state.link_mut() else { return };
-        link.watch(key, &mut self.io);
+        link.on_bell(key, &mut self.io);
         self.look_at(key);
     }
 
@@ -112,17 +112,14 @@ impl Core {
         }
     }
 
-    /// Finds connections whose peers have sent frames and not rung. Part of detecting lost wake-ups.
-    pub(crate) fn has_unseen_records(&mut self) -> bool {
-        let mut found = false;
+    /// Serves connections whose peers have sent frames and not rung. Returns true if a bell is lost, unless the poller has it by now.
+    pub(crate) fn serve_unseen_records(&mut self) -> bool {
+        let mut is_lost = false;
         for conn in self.conns.values_mut() {
             let Some(Link::Shm(link)) = conn.state.link_mut() else { continue };
-            if link.has_unseen() {
-                link.watch(conn.core.key, &mut self.io);
-                found = true;
-            }
+            is_lost |= link.serve_unseen(conn.core.key, &mut self.io);
         }
-        found
+        is_lost
     }
 }
 
@@ -340,7 +337,7 @@ mod tests {
             let must_be_there = was_borrowed && is_borrowed();
             far.block_on(async {
                 let core = far.runner().parts().1;
-                core.borrow_mut().has_unseen_records();
+                core.borrow_mut().serve_unseen_records();
                 core.borrow_mut().look_at_rings();
                 if must_be_there {
                     assert!(matches!(server.try_recv(), Ok(Some(_))), "it waits for a turn");
@@ -353,6 +350,56 @@ mod tests {
         near.shutdown();
     }
 
+    /// Sends three frames to a sleeping dispatcher, whose detector finds each before its bell. Returns the count of lost wake-ups.
+    fn hits_with_a_peer(name: &str, rings_late: bool) -> u64 {
+        let new = || LocalDispatcher::new(DispatcherConfig::default().ucx(false)).expect("a dispatcher");
+        let (near, far) = (new(), new());
+        let config = ConnectionConfig::default().keepalive(None);
+        let mut listener = listen(&far.handle(), name, config.clone());
+        let client = near.handle().connect(listener.local_address(), config).into_connection();
+        while client.info().is_none() {
+            assert!(client.error().is_none(), "{:?}", client.error());
+            near.turn();
+            far.turn();
+        }
+        let mut server = far.block_on(listener.accept()).expect("a client");
+
+        let core = far.runner().parts().1;
+        for _ in 0..3 {
+            let mut asleep = loop {
+                far.turn();
+                if let Some(asleep) = core.borrow_mut().fall_asleep(&|| false) {
+                    break asleep;
+                }
+            };
+            asleep.by_timer = false;
+
+            client.try_send(&b"frame"[..]).expect("room");
+            near.turn();
+            // This swallows the bell's edge.
+            core.borrow_mut().io.poller.poll(std::time::Duration::ZERO);
+            while core.borrow_mut().io.poller.next().is_some() {}
+            core.borrow_mut().wake_up_elsewhere(&asleep, true);
+
+            far.turn();
+            assert!(matches!(server.try_recv(), Ok(Some(_))), "the frame waits for its bell");
+            if rings_late {
+                core.borrow_mut().on_bell(server.sender().shared().key().expect("it is open"));
+            }
+        }
+        far.handle().stats().wake_detector_hits
+    }
+
+    #[test]
+    fn a_late_bell_does_not_count_as_a_lost_wake_up() {
+        assert_eq!(hits_with_a_peer("late", true), 0);
+    }
+
+    #[test]
+    fn a_further_frame_without_a_bell_counts_as_a_lost_wake_up() {
+        assert_eq!(hits_with_a_peer("mute", false), 2);
+    }
+
     const CONNECTIONS: usize = 300;
 
     #[test]
@@ -363,10 +410,12 @@ mod tests {
         let core = local.runner().parts().1;
         let on = local.handle();
         let looked_at = local.block_on(async {
-            let mut listener = listen(&on, "rings", ConnectionConfig::default());
+            // On a slow machine, heartbeats would use many connections at once.
+            let config = ConnectionConfig::default().keepalive(None);
+            let mut listener = listen(&on, "rings", config.clone());
             let mut pairs: Vec<(Connection, Connection)> = Vec::new();
             for _ in 0..CONNECTIONS {
-                let dialled = on.connect(listener.local_address(), ConnectionConfig::default());
+                let dialled = on.connect(listener.local_address(), config.clone());
                 let accepted = listener.accept().await.expect("a client");
                 pairs.push((dialled.await.expect("connected"), accepted));
             }
@@ -376,6 +425,7 @@ mod tests {
             }
             core.borrow().io.rings.len()
         });
-        assert!(looked_at < CONNECTIONS / 3, "{looked_at} rings");
+        // A turn adds at most two rings. So the oldest of n has been charged n + (n - 2) + ... looks, which is about n² / 4.
+        assert!(looked_at <= 2 * (super::COOLS_AFTER.isqrt() as usize + 1), "{looked_at} rings");
     }
 }

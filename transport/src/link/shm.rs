@@ -48,6 +48,15 @@ enum Held {
     Landing(Landing),
 }
 
+/// Whether the peer has to ring for a frame.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ringing {
+    Unasked,
+    Asked,
+    /// A frame has come without the bell. The connection stays armed, so a peer that was only descheduled rings before its next frame.
+    Overdue,
+}
+
 /// The state of a connection over shared memory.
 pub(crate) struct ShmLink {
     pub(crate) sending: Sending,
@@ -61,6 +70,7 @@ pub(crate) struct ShmLink {
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
+    ringing: Ringing,
 }
 
 impl ShmLink {
@@ -74,6 +84,7 @@ impl ShmLink {
             memory: MemoryWait::default(),
             is_watched: false,
             idle: 0,
+            ringing: Ringing::Unasked,
         }
     }
 
@@ -84,8 +95,17 @@ impl ShmLink {
         if !self.is_watched {
             self.is_watched = true;
             io.rings.push(key);
-            self.reader.disarm();
+            if self.ringing != Ringing::Overdue {
+                self.ringing = Ringing::Unasked;
+                self.reader.disarm();
+            }
         }
+    }
+
+    /// The peer has rung its bell, or written to the socket.
+    pub(crate) fn on_bell(&mut self, key: Key, io: &mut Io) {
+        self.ringing = Ringing::Unasked;
+        self.watch(key, io);
     }
 
     /// The dispatcher no longer looks at the rings in every turn, because the connection is armed.
@@ -98,7 +118,14 @@ impl ShmLink {
         if matches!(self.held, Some(Held::Landing(Landing { due: None, .. }))) {
             return Ok(false);
         }
-        self.sending.arm(&mut self.reader, self.held.is_none())
+
+        let is_armed = self.sending.arm(&mut self.reader, self.held.is_none())?;
+        if !is_armed || self.held.is_some() {
+            self.ringing = Ringing::Unasked;
+        } else if self.ringing == Ringing::Unasked {
+            self.ringing = Ringing::Asked;
+        }
+        Ok(is_armed)
     }
 
     /// Says which core this thread runs on. Returns whether the peer was last seen on the same one.
@@ -106,9 +133,18 @@ impl ShmLink {
         self.reader.shares_core(core)
     }
 
-    /// Whether frames wait although nobody looks at the ring.
-    pub(crate) fn has_unseen(&self) -> bool {
-        self.held.is_none() && !self.is_watched && self.reader.has_records()
+    /// Has the frames served that wait although nobody looks at the ring. Returns true if a slow peer does not explain them.
+    pub(crate) fn serve_unseen(&mut self, key: Key, io: &mut Io) -> bool {
+        if self.held.is_some() || self.is_watched || !self.reader.has_records() {
+            return false;
+        }
+
+        let may_be_late = self.ringing == Ringing::Asked;
+        if may_be_late {
+            self.ringing = Ringing::Overdue;
+        }
+        self.watch(key, io);
+        !may_be_late
     }
 
     /// Sends and receives what is possible now. Returns true if anything has moved.
@@ -301,7 +337,7 @@ impl ShmLink {
     /// Reads the socket, and does what is possible afterwards.
     fn listen(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.reader.listen()?;
-        self.watch(core.key, io);
+        self.on_bell(core.key, io);
         self.look(core, io).map(drop)
     }
 
