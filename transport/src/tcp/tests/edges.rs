@@ -27,6 +27,13 @@ impl Peer for net::TcpStream {
     }
 }
 
+/// Waits up to 20 s for an edge. A process that is stopped and continued gets `EINTR` even without a signal handler.
+fn wait(poll: &mut Poll, events: &mut Events) {
+    while let Err(error) = poll.poll(events, Some(Duration::from_secs(20))) {
+        assert_eq!(error.kind(), std::io::ErrorKind::Interrupted);
+    }
+}
+
 /// Runs a driver's loop until the end of the stream. Only an edge may end a wait.
 fn drive(stream: Stream, sink: &mut Memory) -> ReadEnd {
     let mut poll = Poll::new().unwrap();
@@ -37,7 +44,7 @@ fn drive(stream: Stream, sink: &mut Memory) -> ReadEnd {
     let (mut events, mut scratch) = (Events::with_capacity(8), vec![0; 65_536]);
     loop {
         let asleep = Instant::now();
-        poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
+        wait(&mut poll, &mut events);
         assert!(asleep.elapsed() < Duration::from_secs(20), "an edge was lost");
         for event in &events {
             if event.is_read_closed() || event.is_error() {
@@ -130,7 +137,7 @@ fn write_by_edges(pair: (Stream, impl std::io::Read + Send + 'static), count: us
         .unwrap();
     let (mut events, mut writer, mut pushed) = (Events::with_capacity(8), Writer::default(), 0);
     while pushed < count || writer.pending() > 0 {
-        poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
+        wait(&mut poll, &mut events);
         assert!(events.iter().any(|e| e.is_writable()), "an edge was lost");
         loop {
             while pushed < count && writer.pending() < 500_000 {
