@@ -8,6 +8,7 @@ mod called;
 mod calls;
 mod dispatch;
 mod ending;
+mod exit;
 mod handle;
 mod handlers;
 mod histogram;

@@ -1,5 +1,6 @@
 //! Callers that drop calls, let them expire, or rely on their order.
 
+mod alarms;
 mod cancel;
 mod order;
 mod paused;
@@ -8,8 +9,8 @@ mod scene;
 mod timeouts;
 mod upgrade;
 
-use self::{cancel::*, order::*, paused::*, resting::*, timeouts::*, upgrade::*};
-use crate::case::{Case, EVERYWHERE, SHM, TCP, TRANSPORTS, UCX, cases};
+use self::{alarms::*, cancel::*, order::*, paused::*, resting::*, timeouts::*, upgrade::*};
+use crate::case::{CONCURRENT_TCP, Case, EVERYWHERE, SHM, TCP, TRANSPORTS, UCX, cases};
 
 pub const CASES: &[Case] = cases![
     a_stream_that_is_dropped_while_it_opens_ends_on_the_server: EVERYWHERE,
@@ -30,6 +31,9 @@ pub const CASES: &[Case] = cases![
     a_late_stream_takes_the_faster_connection_if_that_opens_first: &[SHM],
     a_resting_loop_loses_no_call_to_a_restart_on_an_inherited_socket: &[TCP],
     a_resting_loop_loses_no_call_to_the_maximum_age: TRANSPORTS,
+    a_cancellation_just_before_the_deadline_counts_as_a_timeout: &[TCP, CONCURRENT_TCP],
+    a_frame_that_moves_slowly_is_no_stall: &[TCP],
+    returning_from_main_panics_no_handler: &[TCP, CONCURRENT_TCP],
     testing_follows_a_paused_clock: &[TCP],
     testing_still_blocks_and_waits_for_threads_while_the_clock_is_paused: &[TCP],
 ];

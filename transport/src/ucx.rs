@@ -73,7 +73,7 @@ pub(crate) use op::Sent;
 pub(crate) use payload::{Mode, Payload};
 pub(crate) use ports::Fit;
 pub use ports::{PortStatus, is_port_listed, rdma_ports};
-pub(crate) use sockets::{bytes_sent, nothing_arrived, retransmissions, unanswered};
+pub(crate) use sockets::{bytes_sent, bytes_unsent, nothing_arrived, retransmissions, unanswered};
 pub(crate) use start::Start;
 pub(crate) use survey::{Survey, Surveyed};
 pub use verbs::queue_pair_limit;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
-use tokio::sync::{Notify, futures::OwnedNotified};
+use tokio::sync::{Notify, futures::OwnedNotified, watch};
 use ucrpc_transport::{Observer, Sender, lock::Mutex};
 
 /// The phases of a server's life, in this order.
@@ -59,6 +59,8 @@ pub(crate) struct Life {
     stopping: Arc<Notify>,
     /// Wakes those who wait for the end of all tasks.
     emptied: Notify,
+    /// Sends nothing. Its receivers learn when this value is dropped.
+    pub(crate) dropped: watch::Sender<()>,
 }
 
 impl Life {

@@ -264,7 +264,7 @@ impl Admitted<'_> {
     ) -> Option<Call> {
         let (server, method): (&ServerInner, _) = (self.server, self.method);
         let service = &*method.service;
-        let mut ending = Ending { called: method.called, observed: None, begun: None };
+        let mut ending = Ending { called: method.called, observed: None, begun: None, deadline: Deadline::NEVER };
         let is_observed = Observed::is_wanted(server, service);
         if (is_observed || server.latencies.is_some()) && !self.observe(is_observed, &mut ending, input, ended) {
             return None;
@@ -314,7 +314,12 @@ impl Admitted<'_> {
         let server: &ServerInner = self.server;
         ending.begun =
             Some(server.latencies.as_ref().map_or_else(Instant::now, |latencies| latencies.begin(self.read)));
-        let Some((context, _)) = input.as_mut().filter(|_| is_observed) else { return true };
+        let Some((context, _)) = input else { return true };
+        ending.deadline = context.deadline();
+        if !is_observed {
+            return true;
+        }
+
         let Err(status) = Observed::begin(&mut ending.observed, server, &self.method.service, context) else {
             return true;
         };

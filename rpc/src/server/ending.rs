@@ -1,14 +1,14 @@
 //! The end of a call: interceptors, the log and the metrics.
 
 use std::error::Error;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::called::Called;
 use super::handlers::Site;
 use super::observe::Observed;
 use super::shared::ServerInner;
 use super::stopwatch::Stopwatch;
-use crate::call::{Reply, compress_early};
+use crate::call::{Deadline, Reply, compress_early};
 use crate::codec::CompressType;
 use crate::{Code, Status};
 
@@ -21,6 +21,8 @@ pub(super) struct Ending {
     pub(super) observed: Option<Observed>,
     /// `None` unless latencies are measured, or interceptors see the call.
     pub(super) begun: Option<Instant>,
+    /// The caller's deadline. It is set together with `begun`.
+    pub(super) deadline: Deadline,
 }
 
 impl Ending {
@@ -51,11 +53,24 @@ impl Ending {
         }
         let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
         if let Some(latencies) = server.latencies.as_ref().filter(|_| is_counted) {
-            latencies.record(self.called, latency, result.err().map(super::latency::counted_code));
+            latencies.record(self.called, latency, result.err().map(|status| self.counted_code(status, latency)));
         }
         if let Some(observed) = &self.observed {
             observed.end(server, result, latency);
         }
+    }
+
+    /// A caller whose timeout expires cancels its call, or ends its stream. That often arrives before our own deadline, which is later
+    /// by the request's journey and by rounding. So within the last tenth of a call's time, it counts as a timeout.
+    #[cold]
+    fn counted_code(&self, status: &Status, latency: Duration) -> Code {
+        let is_given_up = status.code() == Code::ECANCELED
+            || ([Code::ECLOSE, Code::ECONNRESET].contains(&status.code()) && self.called.is_stream());
+        let slack = (latency / 9).max(Duration::from_millis(2));
+        if is_given_up && self.deadline.is_expired(Instant::now() + slack) {
+            return Code::ERPCTIMEDOUT;
+        }
+        super::latency::counted_code(status)
     }
 }
 

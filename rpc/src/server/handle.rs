@@ -28,6 +28,8 @@ type Listening = Mutex<Option<Listener>>;
 
 /// A running server. Dropping it stops it immediately, without a grace period, and its addresses can be bound again at once
 /// (those of `ucx+cm://` a moment later). To know that its services are dropped with it, call [`Self::shutdown`] first.
+///
+/// If its tokio runtime shuts down next, as when `main` returns, that waits up to a second for handlers that are being polled.
 #[must_use = "dropping a server stops it"]
 pub struct Server {
     pub(super) inner: Arc<ServerInner>,
@@ -221,6 +223,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.inner.life.advance(ServerPhase::Stopped);
         self.listeners.iter().for_each(|listener| close(listener));
+        super::exit::hold_runtime(&self.inner);
     }
 }
 

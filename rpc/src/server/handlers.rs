@@ -125,6 +125,10 @@ impl Handlers {
         }
     }
 
+    pub(super) fn runtime(&self) -> Option<&Handle> {
+        self.runtime.as_ref()
+    }
+
     /// The runtime, if it hosts the dispatchers.
     pub(super) fn host(&self) -> Option<&Handle> {
         self.hosts.as_ref().and(self.runtime.as_ref())

@@ -92,7 +92,7 @@ pub struct MethodLatency {
     pub succeeded: u64,
     /// Calls that ended with an error.
     pub failed: u64,
-    /// The same by code.
+    /// The same by code. A call that its caller gives up in the last tenth of its timeout counts as `ERPCTIMEDOUT`.
     pub errors: ErrorCounts,
     /// How long all calls took together.
     pub total: Duration,

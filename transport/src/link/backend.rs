@@ -19,6 +19,15 @@ use crate::{
     },
 };
 
+/// Bytes that a transport has yet to send.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Unsent {
+    /// Those whose number falls as they leave.
+    pub(crate) counted: u64,
+    /// Those of transfers that report only their end.
+    pub(crate) opaque: u64,
+}
+
 /// Carries the frames of one open connection. Opening is not part of this trait, because it differs too much between
 /// transports.
 ///
@@ -46,6 +55,10 @@ pub(crate) trait Backend {
     /// the transport can't take it now.
     fn send_small(&mut self, _core: &mut ConnCore, _io: &mut Io, _head: &[u8], _more: bool) -> Result<bool> {
         Ok(false)
+    }
+    /// What the transport has taken and not sent yet. The stall watchdog asks.
+    fn unsent(&self) -> Unsent {
+        Unsent::default()
     }
     /// Handles an edge of the connection's socket.
     fn on_socket(&mut self, _core: &mut ConnCore, _io: &mut Io, _edge: &Edge) -> Result<()> {

@@ -22,7 +22,7 @@ use crate::{
     event::poller::Key,
     link::{
         Backend,
-        backend::{Outlet, send_first, send_queued},
+        backend::{Outlet, Unsent, send_first, send_queued},
         core::ConnCore,
         curve::frames::{deliver, join},
         io::Io,
@@ -408,6 +408,10 @@ impl Backend for CmLink {
         self.probe.is_some()
     }
 
+    fn unsent(&self) -> Unsent {
+        Unsent { counted: 0, opaque: self.sending.iter().map(|(_, len)| len).sum() }
+    }
+
     fn waits_for_pool(&self) -> bool {
         self.memory.is_waiting()
     }
@@ -420,7 +424,7 @@ impl Backend for CmLink {
 
     /// Transfers in progress explain the peer's silence for a while.
     fn on_time(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
-        let bytes = self.fetching.0 + self.sending.iter().map(|(_, len)| len).sum::<u64>();
+        let bytes = self.fetching.0 + self.unsent().opaque;
         let needs = Duration::from_secs_f64(bytes.saturating_sub(AT_ONCE) as f64 / SLOWEST as f64);
         if io.now < *self.excused.get_or_insert(io.now + needs) {
             core.heard(io);

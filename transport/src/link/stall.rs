@@ -7,17 +7,21 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    link::{Backend, core::ConnCore},
+    link::{Backend, backend::Unsent, core::ConnCore},
     shared::{connection::Phase, info::Stall},
 };
 
-/// A stall is logged when it has lasted this long. Frames that wait behind one of hundreds of megabytes look like a shorter one.
+/// A stall is logged when it has lasted this long.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
+
+/// Transfers that report only their end first get the time that they would take at this rate, bytes per second.
+const SLOWEST: u64 = 4 << 20;
 
 /// What the watchdog saw the last time.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Progress {
     sent: u64,
+    unsent: Unsent,
     consumed: u64,
     /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
     queued: bool,
@@ -36,7 +40,7 @@ enum Warning {
 
 impl Warning {
     /// Notes the result of a look. Returns the stall to log now, if any.
-    fn on_look(&mut self, stall: Option<Stall>, now: Instant) -> Option<Stall> {
+    fn on_look(&mut self, stall: Option<Stall>, unsent: Unsent, now: Instant) -> Option<Stall> {
         match (*self, stall) {
             (_, None) => *self = Self::None,
             (Self::Due(known, at), Some(stall)) if known == stall && now >= at => {
@@ -44,7 +48,9 @@ impl Warning {
                 return Some(stall);
             }
             (Self::Due(known, _) | Self::Logged(known), Some(stall)) if known == stall => {}
-            (_, Some(stall)) => *self = Self::Due(stall, now + LOGGED_AFTER),
+            (_, Some(stall)) => {
+                *self = Self::Due(stall, now + LOGGED_AFTER + Duration::from_secs(unsent.opaque / SLOWEST))
+            }
         }
         None
     }
@@ -74,16 +80,19 @@ impl ConnCore {
         use std::sync::atomic::Ordering::Relaxed;
         self.look_at = None;
         let before = self.progress;
+        let queued = !self.queue.is_empty() || backend.waits_for_credit();
         let now = Progress {
             sent: self.shared.counters.frames_sent.get(),
             consumed: self.shared.consumed_frames.load(Relaxed),
-            queued: !self.queue.is_empty() || backend.waits_for_credit(),
+            unsent: if queued { backend.unsent() } else { Unsent::default() },
+            queued,
             delivered: self.untaken().0 > 0,
             warning: before.warning,
         };
         self.progress = now;
         let reader_stands = before.delivered && now.delivered && before.consumed == now.consumed;
-        let writer_stands = before.queued && now.queued && before.sent == now.sent;
+        let has_sent = before.sent != now.sent || now.unsent.counted < before.unsent.counted;
+        let writer_stands = before.queued && now.queued && !has_sent;
         let stall = match () {
             () if backend.waits_for_pool() => Some(Stall::Pool),
             () if reader_stands => Some(Stall::Application),
@@ -97,7 +106,7 @@ impl ConnCore {
 
         // A connection that keeps the pool full waits for it at every look, although its frames move.
         let is_moving = stall == Some(Stall::Pool) && before.consumed != now.consumed;
-        if let Some(stall) = self.progress.warning.on_look(stall.filter(|_| !is_moving), time) {
+        if let Some(stall) = self.progress.warning.on_look(stall.filter(|_| !is_moving), now.unsent, time) {
             log!(warn, peer = self.remote(), connection = ?self.key, %stall, "nothing moves");
         }
     }
@@ -115,7 +124,17 @@ mod tests {
         // There is one look each second.
         let looks = [(Some(Stall::Path), 3), (None, 1), (Some(Stall::Path), 9), (Some(Stall::Pool), 4)];
         let looks = looks.into_iter().flat_map(|(stall, seconds)| vec![stall; seconds]);
-        let logged = |(second, stall)| Some((second, warning.on_look(stall, start + Duration::from_secs(second))?));
+        let logged = |(second, stall)| {
+            Some((second, warning.on_look(stall, Unsent::default(), start + Duration::from_secs(second))?))
+        };
         assert_eq!((0..).zip(looks).filter_map(logged).collect::<Vec<_>>(), [(7, Stall::Path), (16, Stall::Pool)]);
+    }
+
+    #[test]
+    fn a_transfer_that_shows_no_progress_gets_time_for_its_size() {
+        let (start, mut warning) = (Instant::now(), Warning::default());
+        let unsent = Unsent { counted: 0, opaque: 200 << 20 };
+        let mut look = |second| warning.on_look(Some(Stall::Path), unsent, start + Duration::from_secs(second));
+        assert_eq!((0..100).find(|second| look(*second).is_some()), Some(53));
     }
 }

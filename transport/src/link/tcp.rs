@@ -13,7 +13,7 @@ use crate::{
     event::poller::{Edge, Key},
     link::{
         Backend,
-        backend::{Outlet, lost, send_queued},
+        backend::{Outlet, Unsent, lost, send_queued},
         core::ConnCore,
         io::{self, Io},
         receive::{self, MemoryWait, Placed},
@@ -327,6 +327,11 @@ impl Backend for TcpLink {
 
     fn waits_for_credit(&self) -> bool {
         self.half.lock().numbering.is_stalled()
+    }
+
+    fn unsent(&self) -> Unsent {
+        let ours = self.half.lock().writer.pending();
+        Unsent { counted: ours + crate::ucx::bytes_unsent(&*self.stream), opaque: 0 }
     }
 
     fn waits_for_pool(&self) -> bool {

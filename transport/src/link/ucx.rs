@@ -24,7 +24,7 @@ use crate::{
     event::poller::{Edge, Key},
     link::{
         Backend,
-        backend::{Outlet, send_first, send_queued},
+        backend::{Outlet, Unsent, send_first, send_queued},
         core::ConnCore,
         io::Io,
         receive,
@@ -301,6 +301,10 @@ impl Backend for UcxLink {
 
     fn waits_for_credit(&self) -> bool {
         self.numbering.is_stalled()
+    }
+
+    fn unsent(&self) -> Unsent {
+        Unsent { counted: 0, opaque: if self.inflight > 0 { self.numbering.proto.in_flight_bytes() } else { 0 } }
     }
 
     fn waits_for_pool(&self) -> bool {

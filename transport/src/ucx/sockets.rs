@@ -73,6 +73,12 @@ pub(crate) fn bytes_sent(socket: &impl AsRawFd) -> u64 {
     tcp_info(socket).map_or(0, |info| info[25].saturating_sub(info[26]))
 }
 
+/// How many bytes a TCP socket has taken and not sent yet.
+pub(crate) fn bytes_unsent(socket: &impl AsRawFd) -> u64 {
+    // `tcpi_notsent_bytes`.
+    tcp_info(socket).map_or(0, |info| u32::from_ne_bytes(std::array::from_fn(|i| info[18].to_ne_bytes()[i])).into())
+}
+
 /// How long ago a TCP peer acknowledged anything, if it [owes an answer](Acks::is_owed). A peer that does not read acknowledges
 /// packets all the same.
 pub(crate) fn unanswered(socket: &impl AsRawFd) -> Option<Duration> {
