@@ -92,15 +92,28 @@ fn expand(pattern: &str, limit: usize) -> Result<Vec<String>, String> {
 
 fn with_port(host: &str, tag: &str, port: u16) -> Result<String, String> {
     let is_ipv6 = host.parse::<std::net::Ipv6Addr>().is_ok();
-    if !is_ipv6 && host.contains(':') && !host.ends_with(']') {
-        return Ok(format!("{host}{tag}"));
-    }
+    let has_port = !is_ipv6 && host.contains(':') && !host.ends_with(']');
 
     // A host that was taken for a tag would go untested.
-    if let Some(word) = tag.split_whitespace().find(|word| !word.contains('=') && !is_number(word)) {
-        return Err(format!("{word} follows {host}: give each host an entry of its own"));
+    if let Some(other) = tag.split_whitespace().find_map(|word| possible_host(word, has_port)) {
+        return Err(format!(
+            "{other} follows {host}: give each host an entry of its own, and write tags as NAME=VALUE"
+        ));
+    }
+    if has_port {
+        return Ok(format!("{host}{tag}"));
     }
     Ok(if is_ipv6 { format!("[{host}]:{port}{tag}") } else { format!("{host}:{port}{tag}") })
+}
+
+/// The part of a tag's word that is neither a setting, a weight nor a partition. A channel's entry, which `has_port`, may also have a
+/// list of plain names as a value, as in `zones=a,b`.
+fn possible_host(word: &str, has_port: bool) -> Option<&str> {
+    let is_name = |text: &str| text.starts_with(char::is_alphabetic) && !text.contains(['.', ':', '[']);
+    if has_port && word.split_once('=').is_some_and(|(_, values)| values.split(',').all(is_name)) {
+        return None;
+    }
+    word.split(',').find(|part| !part.is_empty() && !part.contains('=') && !part.split('/').all(is_number))
 }
 
 #[cfg(test)]
@@ -113,6 +126,7 @@ mod tests {
             ("node1", "node1:7"),
             (" node1 slots=8 max_slots=8", "node1:7 slots=8 max_slots=8"),
             ("node1:8000 zones=a,b", "node1:8000 zones=a,b"),
+            ("node1:8000 2/8 gpus=0,1", "node1:8000 2/8 gpus=0,1"),
             ("node1*4,node2", "node1:7|node2:7"),
             ("r[1-2]n[09-10],login", "r1n09:7|r1n10:7|r2n09:7|r2n10:7|login:7"),
             ("n[1,3]:8000", "n1:8000|n3:8000"),
@@ -126,6 +140,11 @@ mod tests {
             ["node1 node2", "n[2-1]", "n[a]", "n[]", "n[0-10000]", "n[0-99][0-100]", "n[0-18446744073709551615]"]
         {
             assert!(entries(line, 7).is_err(), "{line}");
+        }
+        for line in
+            ["a slots=8,b slots=8", "a:7472 b", "a:7472 slots=8,b", "a rack=x,b", "a:1 rack=x,b:1 w=2", "a:1 ,b"]
+        {
+            assert!(entries(line, 7).is_err_and(|error| error.starts_with('b')), "{line}");
         }
         for line in ["n".repeat(600), "[1]".repeat(600), format!("n {}", "a=b ".repeat(2000))] {
             assert!(entries(&line, 7).is_err_and(|error| error.contains("bytes")));
