@@ -66,7 +66,7 @@ prop_compose! {
         }
         let handler = Handler { first, later: later.unwrap_or_default() };
         let mut conversation =
-            Conversation { kind, leader, handler, attachment, messages, pause: None, end, answers, disturbance, retries };
+            Conversation { kind, leader, handler, attachment, messages, pause: None, lag: None, end, answers, disturbance, retries };
 
         if conversation.gives_up() {
             conversation.handler.first.extend(stays_first.then_some(Step::Stays));
@@ -226,5 +226,30 @@ prop_compose! {
             }
         }
         Session { settings, rounds }
+    }
+}
+
+/// How many messages a reader grants its writer.
+const GRANTED: usize = 1 << 16;
+
+prop_compose! {
+    /// A stream whose follower lags until the leader waits for a grant. Its messages are empty, so no feedback wakes the leader instead.
+    /// They are too many to be a habit of ordinary sessions.
+    pub fn lagging_session()(
+        settings in settings(),
+        mut lagging in conversation().prop_filter("a whole stream", |it| it.kind != Kind::Call && it.disturbance.is_none()),
+        mut conversations in vec((conversation(), Just(1)), 0..3),
+    ) -> Session {
+        lagging.messages.splice(..0, vec![0; GRANTED + 500]);
+        lagging.lag = Some(GRANTED);
+        conversations.push((lagging, 1));
+
+        // A round trip for every few frames would take too long.
+        let [client_windows, server_windows] =
+            [settings.client_windows, settings.server_windows].map(|it| Windows { stream: it.stream, ..Windows::default() });
+        Session {
+            settings: Settings { limit: None, has_long_queues: true, client_windows, server_windows, ..settings },
+            rounds: vec![Round { conversations, delays: Delays::default(), hangs: false, trouble: None, trouble_at: 0 }],
+        }
     }
 }

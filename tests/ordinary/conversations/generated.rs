@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 
+use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use testkit::{certs::Authority, scale::scaled};
 use tokio::runtime::Handle;
 use ucrpc::Tls;
 
-use super::draw::session;
+use super::draw::{lagging_session, session};
 use super::plan::Session;
 use super::round::Harm;
 use super::scene::{PlannedPair, has_sides};
@@ -27,13 +28,17 @@ impl Session {
 }
 
 fn run_sessions(over: &'static Over, tls: Option<&Tls>) {
+    // Only over TCP can the proxy delay a side connection, and lose its frames.
+    let count = if has_sides(over) && over.transport == TCP.transport { 20 } else { 12 };
+    run_drawn(over, tls, &session(has_sides(over)), scaled(count, 120));
+}
+
+fn run_drawn(over: &'static Over, tls: Option<&Tls>, sessions: &impl Strategy<Value = Session>, count: u32) {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().expect("a number"));
     // Each kind of server gets other sessions.
     let seed = crc32c::crc32c_append(variable("UCRPC_SEED").unwrap_or(1), over.name.as_bytes());
-    // Only over TCP can the proxy delay a side connection, and lose its frames.
-    let sessions = if has_sides(over) && over.transport == TCP.transport { 20 } else { 12 };
     let config = Config {
-        cases: variable("UCRPC_SESSIONS").unwrap_or(scaled(sessions, 120)),
+        cases: variable("UCRPC_SESSIONS").unwrap_or(count),
         rng_seed: RngSeed::Fixed(u64::from(seed) + u64::from(tls.is_some())),
         max_shrink_time: variable("PROPTEST_MAX_SHRINK_TIME").unwrap_or(30_000),
         failure_persistence: None,
@@ -41,7 +46,7 @@ fn run_sessions(over: &'static Over, tls: Option<&Tls>) {
     };
 
     let conversations = Cell::new(0);
-    let result = TestRunner::new(config).run(&session(has_sides(over)), |session| {
+    let result = TestRunner::new(config).run(sessions, |session| {
         conversations.set(conversations.get() + Handle::current().block_on(session.run(over, tls)));
         Ok(())
     });
@@ -58,4 +63,8 @@ pub async fn generated_conversations_agree_with_the_model_inside_tls(over: &'sta
     let own = authority.issue_with(&[], |_| {});
     let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap();
     tokio::task::block_in_place(|| run_sessions(over, Some(&tls)));
+}
+
+pub async fn generated_conversations_wait_for_grants(over: &'static Over) {
+    tokio::task::block_in_place(|| run_drawn(over, None, &lagging_session(), scaled(2, 12)));
 }

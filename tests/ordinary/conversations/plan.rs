@@ -106,6 +106,8 @@ pub struct Conversation {
     pub messages: Vec<usize>,
     /// Before the message with this number, the leader pauses for long enough to leave a side connection.
     pub pause: Option<usize>,
+    /// After its first message, the follower reads nothing until the leader has sent so many.
+    pub lag: Option<usize>,
     pub end: End,
     /// The lengths of the follower's messages: one at the start, and one after each that it reads.
     pub answers: Vec<usize>,

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
+use testkit::wait::until;
 use tokio::time::sleep;
 use ucrpc::Status;
 
@@ -71,7 +72,10 @@ impl Conversation {
                 if !writer.send(message).await {
                     return Err(());
                 }
-                ahead = ahead.max(self.ahead(number + 1, call));
+                call.sent.store(number + 1, SeqCst);
+                if self.lag.is_none() {
+                    ahead = ahead.max(self.ahead(number + 1, call));
+                }
             }
             writer.end(self.end);
 
@@ -97,6 +101,9 @@ impl Conversation {
                 break;
             }
             call.note_taken();
+            if let Some(lag) = self.lag.filter(|_| seen.messages.len() == 1) {
+                until("the leader is far ahead", || call.sent.load(SeqCst) >= lag).await;
+            }
         }
         seen
     }

@@ -43,7 +43,8 @@ pub struct Expected {
     /// The capacity of its senders.
     pub queue: usize,
     pub has_started: AtomicBool,
-    /// How many messages its follower has read.
+    /// How many messages its leader has sent, and its follower has read.
+    pub sent: AtomicUsize,
     pub taken: AtomicUsize,
     /// Its handler has handed its party over, or stays before that. An upload is open only when that party has read.
     pub is_under_way: watch::Sender<bool>,
@@ -111,6 +112,7 @@ impl Service {
             index: all.len(),
             queue: self.settings.queue(),
             has_started: false.into(),
+            sent: 0.into(),
             taken: 0.into(),
             is_under_way: watch::Sender::new(false),
             is_running: false.into(),
