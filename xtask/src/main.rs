@@ -47,7 +47,7 @@ enum Command {
     ///
     /// Exit codes: 0 all checks passed, 1 a check failed, 2 a required check could not run.
     Test(test::Args),
-    /// Runs each matching test 50 times, eight at once, to find those that fail now and then
+    /// Runs each matching test 50 times while its threads pause at seeded places, to find those that fail now and then
     Stress(stress::Args),
     /// Compares TCP, Unix sockets and UCX with baselines, and prints a table (ucrpc perf compare)
     Demo(demo::Args),

@@ -1,56 +1,48 @@
-//! `cargo xtask stress`: runs many copies of each test at once, which exposes those that depend on scheduling.
+//! `cargo xtask stress`: repeats tests while their threads pause at seeded places, which exposes what depends on scheduling.
 
-use std::{num::NonZeroU32, process::ExitCode};
+mod args;
+mod output;
+mod pauses;
+mod runner;
+mod sites;
 
-use crate::{
-    run::{self, Fault, Mode},
-    workspace::root,
-};
+use std::{env, fs, io, path::Path, process::ExitCode};
 
-/// Arguments of `cargo xtask stress`.
-#[derive(clap::Args)]
-pub(crate) struct Args {
-    /// Runs the tests whose names contain this
-    #[arg(value_parser = word)]
-    filter: String,
-    /// Builds and searches only this test program
-    #[arg(long, value_name = "NAME", value_parser = word)]
-    test: Option<String>,
-    /// Takes the tests of the workspace in raft/
-    #[arg(long)]
-    raft: bool,
-    /// Takes the ignored tests, which need root or servers, instead of the others
-    #[arg(long)]
-    ignored: bool,
-    /// How often each test runs
-    #[arg(long, default_value = "50")]
-    runs: NonZeroU32,
-    /// How many copies run at once
-    #[arg(long, default_value = "8")]
-    jobs: NonZeroU32,
-}
-
-/// Accepts what the name of a test consists of. None of it means anything to a shell.
-fn word(text: &str) -> Result<String, String> {
-    if !text.chars().all(|c| c.is_alphanumeric() || "_-+:/.".contains(c)) {
-        return Err("give a part of a test's name, without spaces or patterns".to_owned());
-    }
-    Ok(text.to_owned())
-}
+pub(crate) use self::args::Args;
+use crate::run::{self, Fault, Mode};
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
+    if let Some(program) = &args.program {
+        return run_program(args, program).map_err(|error| format!("{}: {error}", program.display()));
+    }
+    if !args.no_pauses && !args.has_pauses() {
+        eprintln!("xtask: pauses need x86-64, so the tests are only repeated");
+    }
+
     let cargo = if args.raft { "cd raft && cargo test" } else { "cargo test --workspace" };
-    let programs = args.test.as_ref().map_or("--tests".to_owned(), |name| format!("--test {name}"));
-    let ignored = if args.ignored { "--ignored" } else { "" };
+    let programs = match &args.test {
+        Some(name) => &format!("--test {name}"),
+        None if args.lib => "--lib",
+        None => "--tests",
+    };
 
-    // As cargo's runner, the script starts in the folder and with the variables that each test program expects.
-    let script = root().join("xtask/scripts/repeat.sh");
-    let runner = format!(r#"target."cfg(unix)".runner=["bash", {script:?}, "{}", "{}"]"#, args.runs, args.jobs);
-    let runner = runner.replace('\'', r"'\''");
+    // As cargo's runner, this program starts again in the folder and with the variables that each test program expects. The build may
+    // replace its file.
+    let mut runner = vec![format!("/proc/{}/exe", std::process::id())];
+    runner.extend(env::args().skip(1).filter(|arg| arg != "--").chain(["--program".to_owned()]));
 
-    let line = format!("{cargo} {programs} --no-fail-fast --config '{runner}' -- {ignored} {}", args.filter);
+    let line = format!(r#"{cargo} {programs} --no-fail-fast --config 'target."cfg(unix)".runner={runner:?}'"#);
     match run::lines(&[&line], Mode::Foreground) {
         Ok(()) => Ok(ExitCode::SUCCESS),
         Err(Fault::Failed(why) | Fault::NotRun(why)) => Err(why),
     }
+}
+
+fn run_program(args: &Args, program: &Path) -> io::Result<ExitCode> {
+    // The loader splits LD_PRELOAD at spaces, which the path of a clone may have.
+    let folder = env::temp_dir().join(format!("ucrpc-stress-{}", std::process::id()));
+    fs::create_dir(&folder)?;
+    let has_passed = runner::run(args, program, &folder);
+    fs::remove_dir_all(folder)?;
+    Ok(if has_passed? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

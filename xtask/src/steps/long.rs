@@ -70,6 +70,19 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "pauses",
+        about: "five minutes of the default tier's tests, with a new seed for the places where their threads pause",
+        needs: crate::card::NEEDS,
+        lines: &[
+            "cargo xtask stress --lib --runs 1 --seconds 40 --seed $(date +%s)",
+            "UCRPC_BACKENDS=tcp,shm cargo xtask stress --test contract --seconds 60 --seed $(date +%s)",
+            "UCRPC_BACKENDS=tcp,shm,ucx-posix cargo xtask stress --test rpc --seconds 80 --seed $(date +%s)",
+            "UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card prlimit --memlock=1073741824 \
+             cargo xtask stress --test rpc --seconds 60 --seed $(date +%s)",
+        ],
+        ..STEP
+    },
+    Step {
         name: "packages",
         about: "this Rust builds and runs the tool and the README's program from the packages, and from a git URL",
         needs: &[HISTORY],
