@@ -46,7 +46,7 @@ emulate load
 
 # Left out is what repeats a step thousands of times, and what has deadlines for a real processor. The contract covers the loop.
 slow=(driver:: ucx::tests ::models:: two_connections_lose wait:: _under_load shm::tests::processes tcp::tests::edges never_split_a_frame
-    records_with_almost_no_data)
+    records_with_almost_no_data with_a_closed_window)
 # The emulator needs mappings of its own, and these take all.
 slow+=(with_the_last_mappings cannot_be_unmapped)
 emulate ucrpc_proto "${slow[@]/#/--skip=}"
