@@ -15,7 +15,8 @@ use testkit::{
 use ucrpc::{
     Bytes, Channel, Server,
     transport::{
-        ClusterKey, ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, Transport, ucx_report_so_far,
+        ClusterKey, ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, ListenConfig, Transport,
+        ucx_report_so_far,
     },
 };
 
@@ -39,7 +40,10 @@ fn dispatcher() -> Dispatcher {
 }
 
 fn connection() -> ConnectionConfig {
-    with_long_deadlines(ConnectionConfig::default())
+    let mut config = with_long_deadlines(ConnectionConfig::default());
+    // A pause lasts as long as the other calls take, which can be minutes under emulation.
+    config.keepalive = Some(Keepalive { deadline: patience(), ..Keepalive::default() });
+    config
 }
 
 async fn connect(dispatcher: &Dispatcher, address: &str) -> EchoClient {
