@@ -7,6 +7,8 @@ use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
+use crate::streaming::{ServedStream, Streaming};
+pub use crate::streams::BatchControl;
 pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 
@@ -49,6 +51,16 @@ pub fn interrupt_on(context: &mut CallContext, trigger: impl Fn(bool) -> Interru
 /// Returns true for the call of a streaming method that has come through tower's layers. Only a `Channel` can make it.
 pub fn streams_through_layers(options: &CallOptions) -> bool {
     options.opener.is_some()
+}
+
+/// The stream that has these replies, if it can carry batches.
+pub fn batches_of_call<T>(replies: &Streaming<T>) -> Option<BatchControl> {
+    replies.batches.clone()
+}
+
+/// The same on a server.
+pub fn batches_of_served(stream: &ServedStream) -> Option<BatchControl> {
+    stream.batches()
 }
 
 /// For the fuzzer: decodes a control frame of side connections, and encodes it again. `None` if the bytes are no such frame.

@@ -3,6 +3,7 @@
 
 mod abandoned;
 mod backpressure;
+mod batches;
 mod calls;
 mod core;
 mod flow;
@@ -19,6 +20,7 @@ mod state;
 mod tunnel;
 
 pub(crate) use self::backpressure::Backpressure;
+pub use self::batches::BatchControl;
 pub(crate) use self::calls::Offered;
 pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, Streams};
 pub(crate) use self::flow::{Produced, UnsentBytes};

@@ -15,7 +15,7 @@ use crate::alarm::Alarm;
 use crate::call::decode::{decode_response_message, decode_streamed_response};
 use crate::call::{RawResponse, Response};
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
-use crate::streams::{StreamCore, StreamEnd};
+use crate::streams::{BatchControl, StreamCore, StreamEnd};
 use crate::testing::PausedTimer;
 use crate::wire::MessageBuf;
 use crate::{Code, Status};
@@ -214,13 +214,17 @@ impl Replies {
     }
 
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse) -> Streaming<T> {
+        let batches = BatchControl::of(self.reader.stream());
         let next = move |cx: &mut Context<'_>| {
             if self.deadline.is_some() {
                 self.check_deadline(cx)?;
             }
             self.reader.poll_pieces(cx)
         };
-        Streaming::decode(decode_streamed_response, next).with_response(response)
+
+        let mut replies = Streaming::decode(decode_streamed_response, next).with_response(response);
+        replies.batches = batches;
+        replies
     }
 }
 

@@ -12,7 +12,7 @@ use ucrpc_transport::Dispatcher;
 use super::sender::{SenderState, StreamSender};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
-use crate::streams::StreamCore;
+use crate::streams::{BatchControl, StreamCore};
 use crate::wire::Segments;
 use crate::{CallContext, Code, Status, load};
 
@@ -61,6 +61,8 @@ pub struct Streaming<T> {
     slice: TimeSlice,
     /// Set if the messages are exactly those of a [`StreamSender`].
     sender: Option<Arc<SenderState<T>>>,
+    /// Set if these are the replies to a call over UCX.
+    pub(crate) batches: Option<BatchControl>,
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
@@ -82,7 +84,14 @@ impl<T> Streaming<T> {
     ///
     /// The stream is polled where the handler ran, and must not block.
     pub fn new(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
-        Self { items: Some(Box::pin(messages)), response: None, late: None, slice: TimeSlice::default(), sender: None }
+        Self {
+            items: Some(Box::pin(messages)),
+            response: None,
+            late: None,
+            slice: TimeSlice::default(),
+            sender: None,
+            batches: None,
+        }
     }
 
     /// Passes on what an iterator yields, up to its end or its first error. The iterator must not block.

@@ -21,7 +21,7 @@ use crate::Status;
 use crate::call::decode::decode_streamed_request;
 use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, ResponseParts};
-use crate::streams::Opening;
+use crate::streams::{BatchControl, Opening};
 use crate::wire::MessageBuf;
 
 /// The stream of a call whose method is declared with `stream`, for a [`Service`](crate::Service) that is written by hand.
@@ -81,6 +81,11 @@ impl ServedStream {
         let (reader, writer) = ByteStream::new(stream).split();
         let carrier = Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) });
         Ok(Self { carrier, interrupts })
+    }
+
+    pub(crate) fn batches(&self) -> Option<BatchControl> {
+        let Carrier::Brpc(stream) = &self.carrier else { return None };
+        BatchControl::of(stream.writer.stream())
     }
 
     /// The client's messages. The first call returns them, and the others none.

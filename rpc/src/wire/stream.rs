@@ -17,6 +17,7 @@
 //! **Closing** ends both directions. Messages that have arrived by then are still delivered. If both sides are ucrpc,
 //! they can end one direction alone, and say whether its messages are complete: see [`StreamFrameKind::End`].
 
+mod batches;
 mod config;
 mod frames;
 #[cfg(test)]
@@ -25,6 +26,8 @@ mod tests;
 use bytes::Bytes;
 use thiserror::Error;
 
+pub(crate) use self::batches::BATCH;
+use self::batches::{Batching, OFFER};
 use self::config::AHEAD;
 pub use self::{config::StreamConfig, frames::DataFrames};
 use super::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
@@ -151,6 +154,9 @@ pub struct Stream {
     owes_feedback: bool,
     /// The reader has a wide window, and has not announced it.
     owes_window: bool,
+    /// The reader may yet offer batches, and the writer waits for that.
+    holds_feedback: bool,
+    batching: Batching,
     partial: Segments,
     partial_len: usize,
 }
@@ -175,6 +181,8 @@ impl Stream {
             reported: 0,
             owes_feedback: false,
             owes_window: config.wide_window > 0,
+            holds_feedback: false,
+            batching: Batching::Off,
             partial: Segments::new(),
             partial_len: 0,
         }
@@ -282,6 +290,7 @@ impl Stream {
             StreamFrameKind::Close => Ok(self.end(StreamEvent::Closed)),
             StreamFrameKind::Rst => Ok(self.end(StreamEvent::Reset)),
             WINDOW if self.config.wide_window > 0 => Ok(self.widen(meta)),
+            OFFER => Ok(self.handle_offer(meta)),
             StreamFrameKind::Other(_) => Ok(StreamEvent::None),
         };
         if result.is_err() {
@@ -351,6 +360,40 @@ impl Stream {
         self.unblock()
     }
 
+    /// Writes one message at a time until the peer offers to read batches. The connection allows `max_frame` bytes of data in a frame.
+    pub(crate) fn want_batches(&mut self, max_frame: usize) {
+        self.batching = Batching::Wanted { max_frame };
+        self.config.window = 1;
+    }
+
+    #[cold]
+    fn handle_offer(&mut self, meta: &StreamFrameMeta) -> StreamEvent {
+        let (Batching::Wanted { max_frame }, Some(key)) = (self.batching, meta.consumed_size) else {
+            return StreamEvent::None;
+        };
+
+        self.batching = Batching::Agreed { key };
+        self.config.max_segment = max_frame.min(BATCH);
+        self.config.window = 2 * BATCH as u64;
+        self.unblock()
+    }
+
+    pub(crate) fn hold_feedback(&mut self) {
+        self.holds_feedback = true;
+    }
+
+    /// Returns the frames to send: the offer if there is a `key`, and the feedback that was held.
+    pub(crate) fn release_feedback(&mut self, key: Option<i64>) -> [Option<StreamFrameMeta>; 2] {
+        if !std::mem::take(&mut self.holds_feedback) {
+            return [None, None];
+        }
+
+        let peer = self.peer.filter(|peer| key.is_some() && peer.ends && self.phase == Phase::Open);
+        let offer =
+            peer.map(|peer| StreamFrameMeta { consumed_size: key, ..StreamFrameMeta::new(OFFER, peer.id, None) });
+        [offer, self.poll_feedback()]
+    }
+
     fn unblock(&mut self) -> StreamEvent {
         let room = self.config.window == 0 || self.unacknowledged() < self.config.window;
         if room && std::mem::take(&mut self.blocked) { StreamEvent::Writable } else { StreamEvent::None }
@@ -379,7 +422,10 @@ impl Stream {
         if len > 0 && !self.has_room() {
             return Err(WriteError::Full(message));
         }
-        let meta = self.count_written(peer, len);
+        let mut meta = self.count_written(peer, len);
+        if let Batching::Agreed { key } = self.batching {
+            meta.consumed_size = Some(key);
+        }
         Ok(DataFrames::new(meta, message, self.config.max_segment))
     }
 
@@ -438,7 +484,7 @@ impl Stream {
         // The application cannot take an unfinished message, and its writer does not wait for the window in the middle
         // of one.
         let idle = self.unconsumed() <= self.partial_len as u64;
-        if unreported == 0 || !(idle || unreported >= self.config.feedback_step) {
+        if unreported == 0 || !(idle || unreported >= self.config.feedback_step) || self.holds_feedback {
             return None;
         }
         self.owes_feedback = true;
