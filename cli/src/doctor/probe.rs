@@ -28,6 +28,9 @@ pub(crate) struct Facts {
     /// How many queue pairs each of those RDMA devices has.
     #[serde(default)]
     pub(crate) queue_pairs: BTreeMap<String, u32>,
+    /// Starting UCX has loaded the CUDA driver.
+    #[serde(default)]
+    pub(crate) loads_cuda: bool,
     /// The settings that must be the same on both sides.
     pub(crate) must_agree: String,
     /// A connection between two workers of this process.
@@ -167,6 +170,7 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
         unusable,
         resources: resources.iter().map(ToString::to_string).collect(),
         queue_pairs: devices.into_iter().filter_map(|name| Some((name.to_owned(), queue_pair_limit(name)?))).collect(),
+        loads_cuda: has_cuda_module(),
         must_agree: report.must_agree,
         loopback: loopback("ucx://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),
         auto: loopback("auto://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),
@@ -177,6 +181,11 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     writeln!(out, "{json}")?;
     out.flush()?;
     Ok(())
+}
+
+/// UCX's module links the driver, so it loads only on a host that has one. It then calls `cuInit`.
+fn has_cuda_module() -> bool {
+    std::fs::read_to_string("/proc/self/maps").is_ok_and(|maps| maps.contains("/libuct_cuda.so"))
 }
 
 fn library(library: UcxLibrary) -> Library {

@@ -242,6 +242,16 @@ fn a_ucx_without_rdma_support_is_an_error() {
 }
 
 #[test]
+fn a_ucx_that_starts_cuda_is_named_with_its_remedy() {
+    let mut machine = Machine::new();
+    assert!(machine.run().find("ucx-cuda", "info").is_none());
+
+    machine.ucx()["facts"]["loads_cuda"] = json!(true);
+    let said = machine.run().expect("ucx-cuda", "info");
+    assert!(said.contains("UCX_MODULES=^cuda,gda"), "{said}");
+}
+
+#[test]
 fn soft_roce_needs_a_setting_that_is_missing_next_to_other_devices() {
     let mut machine = Machine::new();
     machine.write("sys/class/infiniband/rxe0/parent", "eth5\n");

@@ -26,6 +26,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let transports = facts.resources.len();
         found.push(Finding::ok("ucx-start", format!("UCX starts and offers {transports} transports and devices")));
     }
+    if facts.loads_cuda {
+        found.push(
+            Finding::info("ucx-cuda", "UCX starts the CUDA driver, which ucrpc does not need")
+                .effect("a child that a program forks after it has connected over RDMA cannot use CUDA")
+                .fix("spawn such workers, or set UCX_MODULES=^cuda,gda unless another library needs UCX with CUDA"),
+        );
+    }
     found.extend(complaints(evidence));
     found
 }
