@@ -7,6 +7,7 @@ use ucrpc::{
 };
 
 use crate::{
+    batches,
     call::{Options, Prepared, split_message},
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
@@ -60,6 +61,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     };
     let mut builder = to_servers(&settings.addresses)?
         .timeout(settings.timeout.map(to_duration).transpose()?)
+        .transport(batches::connection_config())
         .retry(retry)
         .wait_policy(wait_policy()?)
         .wait_for_ready(settings.wait_for_ready)

@@ -142,7 +142,7 @@ impl Host {
         })
     }
 
-    /// Runs the dispatcher until an operation that lends no memory has ended, and returns its result. Requests wait meanwhile.
+    /// Runs the dispatcher until an operation has ended, and returns its result. Requests wait meanwhile.
     fn wait(&self, py: Python<'_>, op: &Op, timeout: f64) -> PyResult<Py<PyAny>> {
         let until = Instant::now() + to_duration(timeout)?;
         let has_ended = py.detach(|| {
@@ -155,7 +155,9 @@ impl Host {
         })?;
 
         if !has_ended {
-            op.cancel(py);
+            if !op.cancel(py) {
+                py.detach(|| self.local().map(|local| local.dispatcher.block_on(poll_fn(|cx| op.poll(cx.waker())))))?;
+            }
             return Err(PyTimeoutError::new_err(()));
         }
         op.result(py)

@@ -16,6 +16,7 @@ use crate::{
     json::encode::{close, write_integer, write_string},
     memory::{
         buffer::Buffer,
+        device::DeviceArray,
         export::{copying, with_bytes, with_bytes_mut},
     },
 };
@@ -66,7 +67,7 @@ pub(crate) struct Packed {
     pub(crate) attachment: Bytes,
 }
 
-/// Returns false if the array is too large or not contiguous.
+/// Returns false if the array is too large, not contiguous, or on a device.
 fn append(attachment: &mut Vec<u8>, array: &Bound<'_, PyAny>) -> PyResult<bool> {
     let py = array.py();
     let appended = with_bytes(array, |bytes| {
@@ -82,6 +83,7 @@ fn append(attachment: &mut Vec<u8>, array: &Bound<'_, PyAny>) -> PyResult<bool> 
         Err(error) if error.is_instance_of::<PyValueError>(py) || error.is_instance_of::<PyBufferError>(py) => {
             Ok(false)
         }
+        Err(_) if array.is_instance_of::<DeviceArray>() => Ok(false),
         other => other,
     }
 }

@@ -4,6 +4,7 @@
 //! Python through an [`inbox::Inbox`], and log lines through a pipe. If another thread drops a Python object, PyO3 leaves
 //! the release to the next thread that has the GIL.
 
+mod batches;
 mod call;
 mod callback;
 mod channel;
@@ -37,6 +38,7 @@ mod unread;
 mod _native {
     #[pymodule_export]
     use crate::{
+        batches::Batches,
         channel::Channel,
         claim::Claim,
         fork::prepare_for_forks,
@@ -47,18 +49,23 @@ mod _native {
         logging::log_to,
         memory::{
             buffer::{Buffer, Region, freeze},
+            device::DeviceArray,
             dlpack::{describe_tensor, relabel_tensor},
             release::release_deferred,
+            slots::{Slot, Slots},
         },
         op::Op,
         reactor::Reactor,
         request::Request,
         schema::compile_protos,
         server::Server,
-        stream::{Receiver, Sender, pipe},
+        stream::{Receiver, Sender, copy_pieces, pipe},
         tls::Tls,
         unread::Unread,
     };
+
+    #[pymodule_export]
+    const BATCH: usize = crate::batches::BATCH;
 
     #[pymodule_export]
     const MAX_FRAME: usize = crate::limits::MAX_FRAME;

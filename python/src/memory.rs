@@ -1,7 +1,9 @@
 //! Python's memory for ucrpc, and ucrpc's memory for Python.
 
 pub(crate) mod buffer;
+pub(crate) mod device;
 pub(crate) mod dlpack;
 pub(crate) mod export;
 pub(crate) mod footprint;
 pub(crate) mod release;
+pub(crate) mod slots;

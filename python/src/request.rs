@@ -13,11 +13,12 @@ use std::{
 use pyo3::prelude::*;
 use ucrpc::{
     Bytes, CallContext, Metadata, Peer, Status, Streaming,
-    raw::{call::Inherited, server::Stopping, wire::MessageBuf},
+    raw::{__private::BatchControl, call::Inherited, server::Stopping, wire::MessageBuf},
     transport::Transport,
 };
 
 use crate::{
+    batches::Batches,
     errors::{Entries, Failure, ReceivedEntries, invalid, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
     item::Item,
@@ -55,6 +56,7 @@ pub(crate) struct Request {
     is_done: AtomicBool,
     claim: AtomicU64,
     messages: Mutex<Option<Streaming<Item>>>,
+    batches: Option<BatchControl>,
     exchange: Arc<Exchange>,
 }
 
@@ -63,6 +65,7 @@ pub(crate) struct Arrival {
     pub(crate) method: usize,
     pub(crate) message: Bytes,
     pub(crate) messages: Option<Streaming<Item>>,
+    pub(crate) batches: Option<BatchControl>,
 }
 
 impl Request {
@@ -80,6 +83,7 @@ impl Request {
             is_done: AtomicBool::new(false),
             claim: AtomicU64::new(NO_CLAIM),
             messages: Mutex::new(arrival.messages),
+            batches: arrival.batches,
             exchange,
         }
     }
@@ -190,6 +194,11 @@ impl Request {
     #[getter]
     fn identity(&self) -> Option<&str> {
         self.peer.identity::<String>().map(String::as_str)
+    }
+
+    /// `None` unless the call has a stream over UCX.
+    fn batches(&self) -> Option<Batches> {
+        self.batches.clone().map(Batches::new)
     }
 
     /// Takes the client's stream, if the method has one.

@@ -8,10 +8,11 @@ use std::{
 };
 
 use pyo3::prelude::*;
-use ucrpc::ServeError;
+use ucrpc::{ServeError, transport::ListenConfig};
 use ucrpc_http::Http;
 
 use crate::{
+    batches,
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     host::Host,
@@ -81,6 +82,7 @@ impl Server {
         // A client's unread responses may take half of this.
         let running_bytes = RUNNING_BYTES.max(2 * max_frame as u64);
         let mut builder = ucrpc::Server::builder()
+            .transport(ListenConfig::default().connection(batches::connection_config()))
             .limits(limits::for_messages(max_frame))
             .max_message(max_frame)
             .max_running_bytes(running_bytes)

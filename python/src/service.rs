@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use ucrpc::{
     Bytes, CallContext, Peer, Service, Status,
     raw::{
+        __private::batches_of_served,
         call::{RawMessage, Reply},
         service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method},
         streaming::ServedStream,
@@ -58,7 +59,7 @@ impl Service for PythonService {
             return no_such_method(context);
         };
         let queue = route.queue.clone();
-        let arrival = Arrival { method: route.method, message, messages: None };
+        let arrival = Arrival { method: route.method, message, messages: None, batches: None };
         if described.client_streaming || described.server_streaming {
             let has_requests = described.client_streaming;
             Box::pin(async move {
@@ -98,6 +99,7 @@ async fn serve_stream(
 ) -> Result<MessageBuf, Status> {
     let mut stream = ServedStream::accept::<RawMessage>(context)?;
     arrival.messages = has_requests.then(|| stream.requests());
+    arrival.batches = batches_of_served(&stream);
     let pending = queue.push(|id, exchange| Request::of_call(id, arrival, context, exchange));
     let answer = stream.run(pending.answer()).await?;
     let last = match unpack(answer, context)? {
@@ -115,7 +117,7 @@ pub(crate) async fn identify(
     credentials: Bytes,
     peer: Peer,
 ) -> Result<String, Status> {
-    let arrival = Arrival { method, message: credentials, messages: None };
+    let arrival = Arrival { method, message: credentials, messages: None, batches: None };
     let pending = queue.push(|id, exchange| Request::new(id, arrival, peer, exchange));
     let answer = pending.answer().await;
     pending.complete();

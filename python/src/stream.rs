@@ -9,14 +9,18 @@ use std::{
 };
 
 use pyo3::{exceptions::PyRuntimeError, prelude::*, types::PyBytes};
-use ucrpc::{Bytes, Code, Status, Streaming, raw::streaming::StreamSender};
+use ucrpc::{
+    Bytes, Code, Status, Streaming,
+    raw::{__private::batches_of_call, streaming::StreamSender},
+};
 
 use crate::{
+    batches::{BATCH, Batches},
     errors::{Failure, to_exception, to_status},
     item::Item,
     lock::lock,
-    memory::export::{Copies, Writable, copying},
-    op::Op,
+    memory::export::{Copies, PIECE, Writable, copying},
+    op::{Cancellation, Op},
     unread::Unread,
 };
 
@@ -25,6 +29,9 @@ const AHEAD: usize = 8;
 
 /// The producer of a message with more bytes of arrays is not ahead at all.
 const LARGE_ITEM: usize = 2 << 20;
+
+/// `gather` returns after so many messages, because short ones may keep much larger buffers alive.
+const MAX_GATHERED: usize = 64;
 
 /// Becomes `bytes` in Python.
 pub(crate) struct Message(pub(crate) Bytes);
@@ -103,6 +110,16 @@ impl Receiver {
         Ok(Op::new(ready).light(true))
     }
 
+    /// Like `ready`, but a cancellation waits for it. The sender must be at work on the caller's memory, and end soon.
+    fn outlast(&self, py: Python<'_>) -> PyResult<Op> {
+        Ok(self.ready(py)?.cancelled_by(Cancellation::default()))
+    }
+
+    /// `None` unless these are the replies to a call over UCX.
+    fn batches(&self) -> Option<Batches> {
+        batches_of_call(lock(&self.reading).messages.as_ref()?).map(Batches::new)
+    }
+
     /// Takes the message that `ready` has waited for, or gives `None` at the end. An error stays for the next read.
     fn pop(&self, py: Python<'_>) -> PyResult<Option<Unread>> {
         let mut reading = lock(&self.reading);
@@ -142,6 +159,26 @@ impl Receiver {
         }))
     }
 
+    /// Like `fill` for up to `most` bytes, but gives them in the buffers where they have arrived, or `None`.
+    fn gather(&self, unread: &Unread, most: usize) -> Op {
+        let reading = self.reading.clone();
+        let unread = unread.0.clone();
+
+        Op::new(async move {
+            let mut len = lock(&unread).len();
+            let mut messages = 0;
+            while len < most && (len == 0 || messages < MAX_GATHERED) {
+                poll_fn(|cx| lock(&reading).poll_ready(cx)).await;
+                let Some(item) = lock(&reading).next.take().transpose()? else { return Ok(None) };
+
+                len += item.pieces.len();
+                messages += 1;
+                lock(&unread).extend(item.pieces);
+            }
+            Ok(Some(Unread::of(lock(&unread).split_to(most))))
+        })
+    }
+
     /// Drops the stream, which cancels its call. A reader that waits gets the end.
     fn close(&self) {
         if self.is_inherited() {
@@ -158,23 +195,59 @@ impl Receiver {
     }
 }
 
+/// An operation that gives the default as soon as `replies` has something to read. Only their reader notices the deadline while
+/// the server is paused.
+pub(crate) fn unless_replied<T>(
+    replies: Option<&Receiver>,
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Op
+where
+    T: for<'py> IntoPyObject<'py> + Default + Send + 'static,
+{
+    let replies = replies.map(|replies| replies.reading.clone());
+    let mut work = Box::pin(work);
+    Op::new(poll_fn(move |cx| {
+        if replies.as_ref().is_some_and(|replies| lock(replies).poll_ready(cx).is_ready()) {
+            return Poll::Ready(Ok(T::default()));
+        }
+        work.as_mut().poll(cx)
+    }))
+}
+
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Sender(Arc<Mutex<Option<StreamSender<Item>>>>);
 
 impl Sender {
     /// Gives false if nobody reads the stream any more. Dropping the future after its first poll makes the stream fail.
-    fn send_all<I: Iterator<Item = Item>>(&self, items: I) -> impl Future<Output = bool> + use<I> {
+    fn send_item(&self, mut item: Item, is_large: bool) -> impl Future<Output = bool> + use<> {
         let shared = self.0.clone();
+        let queued = is_large.then(|| item.watch());
         async move {
             let Some(mut sender) = lock(&shared).take() else { return false };
-            for item in items {
-                if sender.send(item).await.is_err() {
-                    return false;
-                }
+            if sender.send(item).await.is_err() {
+                return false;
             }
             *lock(&shared) = Some(sender);
+
+            if let Some(mut queued) = queued {
+                queued.next().await;
+            }
             true
         }
+    }
+
+    /// Makes each piece when there is room for it, and sends it as a message.
+    fn send_each(&self, pieces: impl Iterator<Item = Bytes> + Send + 'static, replies: Option<&Receiver>) -> Op {
+        let sender = Self(self.0.clone());
+        unless_replied(replies, async move {
+            for piece in pieces {
+                let is_large = piece.len() > LARGE_ITEM;
+                if !sender.send_item(Item::new(piece), is_large).await {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        })
     }
 }
 
@@ -184,39 +257,34 @@ impl Sender {
     /// stream any more. Cancelling it makes the stream fail.
     fn send(&self, message: &Bound<'_, PyAny>) -> PyResult<Op> {
         let mut item = Item::default();
-        let mut queued = None;
+        let mut is_large = false;
         if let Ok(bytes) = message.cast::<PyBytes>() {
             item.pieces = Bytes::copy_from_slice(bytes.as_bytes()).into();
         } else {
-            let mut copies = Copies::new(&message.extract::<Vec<_>>()?)?;
+            let mut copies = Copies::new(&message.extract::<Vec<_>>()?, PIECE)?;
             let len = copies.bytes_left();
             item.pieces = copying(message.py(), len, || copies.by_ref().collect());
-            queued = (len > LARGE_ITEM).then(|| item.watch());
+            is_large = len > LARGE_ITEM;
         }
 
-        let sending = self.send_all(std::iter::once(item));
-        let sent = async move {
-            let is_read = sending.await;
-            if let Some(mut queued) = queued {
-                queued.next().await;
-            }
-            Ok(is_read)
-        };
-        Ok(Op::new(sent).light(true))
+        let sending = self.send_item(item, is_large);
+        Ok(Op::new(async { Ok(sending.await) }).light(true))
     }
 
     /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
-    /// something to read. Only its reader notices the deadline while the server is paused.
-    fn send_pieces(&self, buffers: Vec<Bound<'_, PyAny>>, replies: Option<&Receiver>) -> PyResult<Op> {
-        let mut sending = Box::pin(self.send_all(Copies::new(&buffers)?.map(Item::new)));
-        let replies = replies.map(|replies| replies.reading.clone());
+    /// something to read.
+    fn send_pieces(
+        &self,
+        buffers: Vec<Bound<'_, PyAny>>,
+        as_batches: bool,
+        replies: Option<&Receiver>,
+    ) -> PyResult<Op> {
+        Ok(self.send_each(copies(&buffers, as_batches)?, replies))
+    }
 
-        Ok(Op::new(poll_fn(move |cx| {
-            if replies.as_ref().is_some_and(|replies| lock(replies).poll_ready(cx).is_ready()) {
-                return Poll::Ready(Ok(false));
-            }
-            sending.as_mut().poll(cx).map(Ok)
-        })))
+    /// Does the same for the pieces of `unread`, without a copy.
+    fn forward(&self, unread: &Unread, replies: Option<&Receiver>) -> Op {
+        self.send_each(lock(&unread.0).split_to(usize::MAX).into_iter(), replies)
     }
 
     fn finish(&self) {
@@ -229,6 +297,17 @@ impl Sender {
             sender.fail(status);
         }
     }
+}
+
+fn copies(buffers: &[Bound<'_, PyAny>], as_batches: bool) -> PyResult<Copies> {
+    Copies::new(buffers, if as_batches { BATCH } else { PIECE })
+}
+
+/// Makes the copies of `Sender.send_pieces` at once, for `Sender.forward`.
+#[pyfunction]
+pub(crate) fn copy_pieces(buffer: &Bound<'_, PyAny>, as_batches: bool) -> PyResult<Unread> {
+    let mut copies = copies(std::slice::from_ref(buffer), as_batches)?;
+    Ok(Unread::of(buffer.py().detach(|| copies.by_ref().collect::<Vec<_>>())))
 }
 
 #[pyfunction]

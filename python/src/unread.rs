@@ -12,18 +12,45 @@ use pyo3::{
 };
 use ucrpc::{Bytes, raw::wire::Segments};
 
-use crate::{errors::invalid, layout, lock::lock, memory::buffer::Buffer};
+use crate::{
+    errors::invalid,
+    layout,
+    lock::lock,
+    memory::{
+        buffer::Buffer,
+        export::{copying, with_bytes_mut},
+    },
+};
 
 #[derive(Default)]
 pub(crate) struct Pieces(VecDeque<Bytes>);
 
 impl Pieces {
-    fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.iter().map(Bytes::len).sum()
     }
 
     pub(crate) fn extend(&mut self, more: Segments) {
         self.0.extend(more.into_vec());
+    }
+
+    pub(crate) fn only_piece(&self) -> Option<&Bytes> {
+        self.0.front().filter(|_| self.0.len() == 1)
+    }
+
+    /// Takes the pieces that fit into `most` bytes, or else that much of the first one.
+    pub(crate) fn split_to(&mut self, most: usize) -> Vec<Bytes> {
+        if let Some(first) = self.0.front_mut().filter(|first| first.len() > most) {
+            return vec![first.split_to(most)];
+        }
+
+        let mut len = 0;
+        let fitting = self.0.iter().take_while(|piece| {
+            len += piece.len();
+            len <= most
+        });
+        let count = fitting.count();
+        self.0.drain(..count).collect()
     }
 
     /// Moves as many bytes as there are and fit, and returns their number. Each piece is released at once.
@@ -110,6 +137,16 @@ impl Unread {
     fn readline<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let len = lock(&self.0).line_len();
         self.take(py, len)
+    }
+
+    /// Fills memory that nobody else uses meanwhile.
+    fn read_into(&self, target: &Bound<'_, PyAny>) -> PyResult<()> {
+        with_bytes_mut(target, |bytes| copying(target.py(), bytes.len(), || self.read_exactly(bytes)))?
+    }
+
+    /// Releases the buffers, even if a traceback keeps this object.
+    fn clear(&self) {
+        lock(&self.0).0.clear();
     }
 
     /// At most `len` bytes from the end, which stay unread.

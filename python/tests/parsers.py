@@ -19,7 +19,7 @@ def in_pieces(item: bytes) -> bytes | None:
     sender.finish()
 
     try:
-        incoming = _steps.run(_pieces.Incoming.begin(stream, 1 << 20, "server"))
+        incoming = _steps.run(_pieces.Incoming.begin(stream, None, 1 << 20, "server"))
         _steps.run(incoming.read())
         _steps.run(incoming.end())
     except (_layout.Malformed, ResourceExhausted):

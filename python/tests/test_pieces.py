@@ -115,6 +115,7 @@ def are_equal(ours: dict[str, Array], theirs: dict[str, Array]) -> bool:
 
 
 @KINDS
+@pytest.mark.parametrize("transport", ["tcp", "shm", "ucx"])
 def test_models_of_any_layout_arrive_in_place_both_ways(kind: str, transport: str) -> None:
     with served(kind, transport) as (store, channel, remote):
         for seed in range(200 if os.environ.get("UCRPC_LONG") else 8):
@@ -402,6 +403,32 @@ def test_a_server_without_pieces_gets_whole_messages(build: str) -> None:
         for sent in (np.arange(3), np.arange(100_000)):
             remote = channel.proxy(Store, "test.Store")
             assert np.array_equal(remote.echo(remote.echo(sent)), sent)
+
+
+ECHOES = """
+import sys, numpy, ucrpc
+ucrpc._binding._MAX_WHOLE_BYTES = 0
+service = ucrpc.Service("test.Echo", typed=True)
+
+@service.method
+def echo(x: numpy.ndarray) -> numpy.ndarray:
+    assert ucrpc.context().metadata == {}
+    return x
+
+if sys.argv[1:]:
+    sent = numpy.arange(4_000_001)
+    assert numpy.array_equal(ucrpc.Channel(sys.argv[1], timeout=60).bind(echo)(sent), sent)
+else:
+    with ucrpc.Server("ucx://127.0.0.1:0", service) as server:
+        print(server.address, flush=True)
+        sys.stdin.read()
+"""
+
+
+@pytest.mark.parametrize(("client", "server"), [("today", "today"), ("today", "b3e077ae"), ("b3e077ae", "today")])
+def test_pieces_travel_over_ucx_whether_or_not_the_peer_knows_batches(client: str, server: str) -> None:
+    with start(*PYTHONS[server], "-c", ECHOES) as child:
+        run(*PYTHONS[client], "-c", ECHOES, child.address)
 
 
 def test_a_handler_that_raises_unimplemented_runs_once() -> None:

@@ -3,21 +3,22 @@
 import array
 import mmap
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 import numpy as np
 
 from . import _dlpack, _dtypes, _native
+from ._device import OnDevice, is_on_device
 from ._dtypes import Array
 
 ArrayLike: TypeAlias = (
     np.ndarray[Any, Any] | np.generic | _dlpack.Tensor | bytes | bytearray | memoryview | array.array | mmap.mmap  # type: ignore[type-arg]
 )
-"""Host memory with the buffer protocol or DLPack: arrays of NumPy, tensors of torch, `bytes` and the like."""
+"""Host memory with the buffer protocol or DLPack, such as NumPy's arrays and `bytes`, or torch's tensors anywhere."""
 
 
 def to_array(value: Any) -> Array:
-    """An array that shares the memory of `value`."""
+    """An array that shares the memory of `value`, or an `OnDevice` in its place."""
     if type(value) is np.ndarray:
         return value
     if isinstance(value, np.ndarray | np.generic):
@@ -27,9 +28,11 @@ def to_array(value: Any) -> Array:
     try:
         return np.asarray(memoryview(value))
     except (TypeError, BufferError):
+        if type(value) is OnDevice:
+            return cast(Array, value)
         if not hasattr(value, "__dlpack__"):
             raise TypeError(f"{type(value).__name__} has neither the buffer protocol nor DLPack") from None
-    return _dlpack.to_array(value)
+    return cast(Array, OnDevice(value)) if is_on_device(value) else _dlpack.to_array(value)
 
 
 def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:
@@ -57,7 +60,12 @@ def is_packed(array: Array) -> bool:
 
 
 def packed(array: Array) -> Array:
-    return array if is_packed(array) else array.astype(wire_dtype(array), order="C")
+    """A tensor on a device stays as it is, until `_staging.py` takes it."""
+    return array if is_packed(array) or isinstance(array, OnDevice) else packed_copy(array)
+
+
+def packed_copy(array: Array) -> Array:
+    return array.copy() if isinstance(array, OnDevice) else array.astype(wire_dtype(array), order="C")
 
 
 def _owner(array: Array) -> object:
@@ -97,7 +105,7 @@ def needs_no_snapshot(array: Array) -> bool:
 
 def snapshot(array: Array) -> Array:
     """The form on the wire, for bytes that leave after the program has got its array back."""
-    return array if needs_no_snapshot(array) else array.astype(wire_dtype(array), order="C")
+    return array if needs_no_snapshot(array) else packed_copy(array)
 
 
 def total_bytes(arrays: Mapping[str, Array]) -> int:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from . import _native, _steps
+from . import _device, _native, _steps
 from ._async_stream import AsyncStream, send_all
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, is_detached, parent
@@ -40,7 +40,7 @@ class AsyncChannel(Caller):
     async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
-        if prepared.into:
+        if prepared.into or (_device.in_use and prepared.has_devices()):
             return await _steps.run_async(self._exchange(method, message, prepared))
         body, parts = await finish(native.call(method, message, prepared, parent()))
         return Reply(body, unpack_response(parts, prepared, body))
@@ -72,7 +72,13 @@ class AsyncChannel(Caller):
         def start(request: bytes | _native.Receiver) -> _native.Op:
             return native.open(method, request, prepared, parent() if inherits else None)
 
-        return AsyncStream(start, request, decode)
+        async def stage() -> None:
+            await _steps.run_async(self._stage(prepared, parent() if inherits else None, streams=True))
+
+        stream = AsyncStream(start, request, decode)
+        if prepared.has_devices():
+            stream._call.stage = stage
+        return stream
 
     @overload
     def bind(

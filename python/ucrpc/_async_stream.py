@@ -32,6 +32,8 @@ class _Call:
 
     def __init__(self, start: Start, request: bytes | AsyncIterator[bytes]):
         self.contents: Contents | None = None
+        self.stage: Callable[[], Awaitable[None]] | None = None
+        """Brings tensors to the host before the start. After a cancellation, the next read repeats it."""
         # In this order: unstarted, opening, and open. Otherwise it has failed or was closed before it was open.
         self._state: Start | Resumable | _native.Receiver | RpcError | None = start
         self._request = request
@@ -48,6 +50,13 @@ class _Call:
         return Resumable(start(self._producer.messages))
 
     async def _open(self) -> None:
+        if self.stage is not None:
+            try:
+                await self.stage()
+            except RpcError as error:
+                self.fail(error)
+            self.stage = None
+
         if callable(self._state):
             self._state = self._start(self._state)
         if isinstance(self._state, RpcError):
@@ -144,6 +153,7 @@ class _Call:
             self._state = None
 
         self._request = b""
+        self.stage = None
         self.end_with(None)
         sending, self._sending = self._sending, None
         if sending is not None:

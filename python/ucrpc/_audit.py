@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from . import _json, _unset, _values
+from . import _device, _json, _unset, _values
 from ._dtypes import Array
 from ._layout import Malformed
 from ._logging import log
@@ -251,7 +251,7 @@ def _change_in(model: Any, kind: Any) -> str | None:
         arrays = {name: it.copy() for name, it in arrays.items()}
 
     try:
-        plain = _json.decode(message, arrays)
+        plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
         restored = _values.restore_model(kind, plain, _unset.find(message, plain))
     except Exception:
         # The receiver decides whether it is valid there, and gives the reason.
@@ -318,6 +318,11 @@ def _have_one_form(sent: Any, got: Any) -> bool:
         # Only the model's own serializers know this class, and it may not compare by value.
         return type(sent) is type(got) and not any("__eq__" in vars(it) for it in type(sent).__mro__[:-1])
     ours, theirs = (
-        (message, [(it.dtype, it.shape, it.tobytes()) for it in arrays.values()]) for message, arrays in forms
+        (message, [(it.dtype, it.shape, _content(it)) for it in arrays.values()]) for message, arrays in forms
     )
     return ours == theirs
+
+
+def _content(array: Array) -> bytes | None:
+    """Tensors on a device are compared only by their forms, because reading one would block."""
+    return array.tobytes() if hasattr(array, "tobytes") else None

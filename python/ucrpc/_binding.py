@@ -7,7 +7,7 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-from . import _arrays, _audit, _json, _layout, _native
+from . import _arrays, _audit, _device, _json, _layout, _native
 from ._arguments import Signature, TypedSignature
 from ._caller import Caller, parent
 from ._dtypes import Array
@@ -15,7 +15,7 @@ from ._errors import Unimplemented, bad_request, bad_response
 from ._layout import Malformed
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from ._pieces import SUFFIX, Incoming, Outgoing
-from ._received import Parts, Reply, unpack_response
+from ._received import Parts, Reply, receive_response, unpack_response
 from ._service import Method, public_methods
 from ._steps import Steps
 from ._targets import to_targets
@@ -110,6 +110,8 @@ class Binding:
         prepared = self._prepare(None if packed else arrays, into)
         if into and prepared:
             return self._caller._owning(into, self._whole(channel, parent(), prepared, message, packed), prepared)
+        if _device.in_use and prepared and prepared.has_devices():
+            return self._whole(channel, parent(), prepared, message)
         return channel.call(self.path, message, prepared, parent(), packed), prepared
 
     def _whole(
@@ -120,7 +122,16 @@ class Binding:
         message: bytes,
         packed: _native.Packed | None = None,
     ) -> Steps[Any]:
-        return self.decode((yield channel.call(self.path, message, prepared, served, packed)), prepared)
+        if not (_device.in_use and prepared and prepared.has_devices()):
+            return self.decode((yield channel.call(self.path, message, prepared, served, packed)), prepared)
+
+        yield from self._caller._stage(prepared, served)
+        body, parts = yield channel.call(self.path, message, prepared, served, packed)
+        reply = yield from receive_response(parts, prepared, body)
+        try:
+            return self._signature.result(body, reply.arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
 
     def _prepare(self, send: dict[str, Array] | None, into: dict[str, Array] | None) -> Prepared | None:
         if not (self._options or send or into):
@@ -160,6 +171,9 @@ class Binding:
         uploads: bool,
     ) -> Steps[Any]:
         request = Outgoing(message, arrays, self._caller._settings.max_message, "channel") if uploads else None
+        if _device.in_use and _device.among([*arrays.values(), *(into or {}).values()]):
+            yield from self._caller._stage(opening, served, sources=arrays.values() if uploads else (), into=into)
+
         sender, pieces = _native.pipe()
         try:
             replies, _ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
@@ -178,12 +192,13 @@ class Binding:
     def _exchange(
         self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None
     ) -> Steps[Any]:
+        batches = replies.batches()
         try:
             # If the server stops reading, its reply says why.
-            if request is not None and (yield from request.send(sender, replies)):
+            if request is not None and (yield from request.send(sender, batches, replies)):
                 sender.finish()
 
-            response = yield from Incoming.begin(replies, self._caller._settings.max_message, "channel")
+            response = yield from Incoming.begin(replies, batches, self._caller._settings.max_message, "channel")
             if into:
                 response.place(into, "response")
             yield from response.read()

@@ -5,13 +5,15 @@ import contextvars
 import errno
 import math
 import os
+import time
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
 
-from . import _logging, _native
+from . import _device, _logging, _native, _staging
 from ._context import current
 from ._dtypes import Array
+from ._errors import DeadlineExceeded
 from ._options import (
     ChannelOptions,
     ChannelSettings,
@@ -20,7 +22,7 @@ from ._options import (
     check_types,
 )
 from ._ownership import wait_as_client
-from ._received import Reply, unpack_response
+from ._received import Reply, receive_response
 from ._steps import Steps
 
 T = TypeVar("T")
@@ -77,31 +79,64 @@ class Caller:
 
     def _wait_for(self, claim: _native.Claim, options: Prepared, is_upload: bool = False) -> Steps[None]:
         """Waits within the deadline of a call, and shortens the timeout in its `options` by that time."""
-        timeout = self._settings.timeout if options.timeout is None else options.timeout
-        limits = (timeout, None if (served := parent()) is None else served.time_left)
-        limit = min((it for it in limits if it is not None), default=math.inf)
-        waited = yield from wait_as_client(claim, current.get(), limit)
+        waited = yield from wait_as_client(claim, current.get(), self._time_left(options, parent()))
+        self._shorten(options, waited, is_upload)
 
-        # The channel's timeout does not limit a whole upload.
-        if timeout is not None and (options.timeout is not None or not is_upload):
+    def _stage(
+        self,
+        options: Prepared,
+        served: _native.Request | None,
+        streams: bool = False,
+        sources: Iterable[Array] = (),
+        into: Mapping[str, Array] | None = None,
+    ) -> Steps[None]:
+        """Waits for the devices of a call within its deadline, and brings its attachment to the host.
+
+        `sources` and `into` are the arrays of a call in pieces.
+        """
+        start = time.monotonic()
+        limit = self._time_left(options, served)
+
+        def check() -> None:
+            if time.monotonic() - start >= limit:
+                error = DeadlineExceeded("the deadline has passed while the call waited for the work on a device")
+                error.did_not_run = True
+                raise error
+
+        yield from _staging.wait_for_writers(sources, check)
+        options.send = yield from _staging.to_host(options.send, check)
+        yield from _staging.wait_for_readers((into or options.into or {}).values(), check)
+        self._shorten(options, time.monotonic() - start, streams)
+
+    def _timeout(self, options: Prepared) -> float | None:
+        return self._settings.timeout if options.timeout is None else options.timeout
+
+    def _time_left(self, options: Prepared, served: _native.Request | None) -> float:
+        limits = (self._timeout(options), None if served is None else served.time_left)
+        return min((it for it in limits if it is not None), default=math.inf)
+
+    def _shorten(self, options: Prepared, waited: float, streams: bool) -> None:
+        # The channel's timeout does not limit a whole stream.
+        if (timeout := self._timeout(options)) is not None and (options.timeout is not None or not streams):
             options.timeout = max(timeout - waited, 0.0)
+
+    def _unary(
+        self, channel: _native.Channel, method: str, request: bytes | _native.Receiver, options: Prepared
+    ) -> Steps[Reply[bytes]]:
+        if _device.in_use and options.has_devices():
+            yield from self._stage(options, parent(), not isinstance(request, bytes))
+        body, parts = yield channel.call(method, request, options, parent())
+        return (yield from receive_response(parts, options, body))
 
     def _exchange(self, method: str, request: bytes | _native.Receiver, options: Prepared) -> Steps[Reply[bytes]]:
         """A call that gets one message."""
-        call = _call(self._native or self._reopen(), method, request, options)
+        call = self._unary(self._native or self._reopen(), method, request, options)
         return self._owning(options.into, call, options, not isinstance(request, bytes)) if options.into else call
 
     @property
     def transports(self) -> list[str]:
         """What each open connection runs over: "shm", "ucx", "tcp", "unix" or "mem"."""
         return [] if self._native is None else self._native.transports()
-
-
-def _call(
-    channel: _native.Channel, method: str, request: bytes | _native.Receiver, options: Prepared
-) -> Steps[Reply[bytes]]:
-    body, parts = yield channel.call(method, request, options, parent())
-    return Reply(body, unpack_response(parts, options, body))
 
 
 def claim_for(into: Mapping[str, Array], options: Prepared) -> _native.Claim:

@@ -6,7 +6,7 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from . import _native, _steps
+from . import _device, _native, _steps
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, claim_for, parent
 from ._errors import RpcError
@@ -120,6 +120,9 @@ class Channel(Caller):
     def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
+        if _device.in_use and prepared.has_devices():
+            return _steps.run(self._exchange(method, message, prepared))
+
         claim = claim_for(prepared.into, prepared) if prepared.into else None
         try:
             if claim is not None and claim.is_waiting:
@@ -147,6 +150,9 @@ class Channel(Caller):
     ) -> Stream[T]:
         native = self._native or self._reopen()
         prepared = Prepared(options, STREAM_OPTIONS)
+        if prepared.has_devices():
+            _steps.run(self._stage(prepared, parent(), streams=True))
+
         if isinstance(request, bytes):
             messages, parts = native.open(method, request, prepared, parent()).wait()
             return Stream(messages, unpack_response(parts, None), decode, None)

@@ -8,13 +8,14 @@ import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from typing import Any, TypeVar
 
-from . import _arrays, _layout, _metadata, _native
+from . import _arrays, _device, _layout, _metadata, _native, _staging
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
 from ._options import with_description
 from ._reactor import finish
 from ._received import Contents, Received
+from ._steps import Steps
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -93,6 +94,7 @@ class Context(Received):
         """Adds arrays and metadata to the response. They are not sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
+        A tensor on a GPU is cloned there, on the current stream.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """
@@ -116,6 +118,27 @@ class Context(Received):
             self._result = None
             _arrays.check_frame(result, bad_response)
             self.send(result)
+
+    def _has_devices(self) -> bool:
+        _, sent = self._response or ({}, {})
+        return bool(_device.among([*sent.values(), *(self._result or {}).values()]))
+
+    def _to_host(self, is_async: bool) -> Steps[None]:
+        """Like `_copy_result`, and leaves no tensor of the response on a device."""
+        if is_async:
+            # Other tasks run meanwhile, and may change the result.
+            self._copy_result()
+
+        result, self._result = _arrays.to_arrays(self._result or {}), None
+        _arrays.check_frame(result, bad_response)
+        metadata, arrays = self._response or ({}, {})
+        arrays |= {name: it if _device.among([it]) else _arrays.snapshot(it) for name, it in result.items()}
+
+        copies = yield from _staging.to_host(list(arrays.values()), self._check_awaited)
+        self._response = metadata, dict(zip(arrays, copies, strict=True))
+
+    def _check_awaited(self) -> None:
+        check_alive(self._request, "while the call waited for the work on a device")
 
     def _take_arrays(self) -> dict[str, Array]:
         """Removes all arrays from the response."""
@@ -194,12 +217,12 @@ class Context(Received):
         return self._request.identity
 
 
-def check_alive(request: _native.Request) -> None:
+def check_alive(request: _native.Request, when: str = "before the handler could run") -> None:
     if not request.is_cancelled:
         return
     if request.time_left == 0:
-        raise DeadlineExceeded("the deadline has passed before the handler could run")
-    raise Cancelled("the caller has given up before the handler could run")
+        raise DeadlineExceeded(f"the deadline has passed {when}")
+    raise Cancelled(f"the caller has given up {when}")
 
 
 def _may_lend(array: Array) -> bool:

@@ -4,7 +4,7 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, TypeAlias
 
-from . import _json, _native, _steps
+from . import _json, _native, _staging, _steps
 from ._arguments import Signature
 from ._context import Context, check_alive
 from ._errors import InvalidArgument, bad_request
@@ -40,7 +40,7 @@ class Destination:
         try:
             request = Incoming.of_request(cx._request)
             await self.place(request, cx, runner, _at_once)
-            _steps.run(request.read())
+            await (runner.transfer if request.has_devices() else _at_once)(request.read())
         except Malformed as error:
             raise bad_request(str(error)) from None
         cx._set_arrays(request.arrays)
@@ -74,6 +74,9 @@ class Destination:
             cx._request.note_claim(cx._claim.id)
             cx._until_end().callback(cx._claim.release)
             await runner.acquire(cx._claim, cx._request, self.owner)
+            if request.has_devices():
+                await runner.transfer(_staging.wait_for_readers(targets.values(), cx._check_awaited))
+                check_alive(cx._request)
             cx._has_written = True
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:

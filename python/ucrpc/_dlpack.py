@@ -22,7 +22,7 @@ class Tensor(Protocol):
 
 def _export(tensor: Any) -> Any:
     if tensor.__dlpack_device__()[0] not in _HOST_DEVICES:
-        raise TypeError("a tensor on a GPU cannot travel: copy it to the host first, as with tensor.cpu()")
+        raise TypeError("a tensor on a GPU cannot travel unless it is torch's: copy it to the host first")
     # torch exports the memory of such a view, and loses the sign.
     if hasattr(tensor, "is_neg") and tensor.is_neg():
         raise TypeError("a lazily negated tensor cannot travel: use tensor.resolve_neg()")
@@ -30,6 +30,15 @@ def _export(tensor: Any) -> Any:
         return tensor.__dlpack__(max_version=(1, 1))
     except TypeError:
         return tensor.__dlpack__()
+
+
+def check_storage(tensor: Any, address: int, itemsize: int) -> None:
+    # torch gives a wrapper, or a tensor whose storage was freed, as its offset from the address 0.
+    if address in (0, tensor.storage_offset() * itemsize if hasattr(tensor, "storage_offset") else 0):
+        raise TypeError(
+            f"this {type(tensor).__name__} has no storage of its own: send a plain tensor, "
+            "such as full_tensor() or to_local() of a DTensor"
+        )
 
 
 def to_array(tensor: Any) -> Array:
@@ -46,12 +55,7 @@ def to_array(tensor: Any) -> Array:
     dtype = _dtypes.by_name(_NAMES[kind])
     if 0 in shape:
         return np.empty(shape, dtype)
-    # torch exports a wrapper, or a tensor whose storage was freed, as its offset from the address 0.
-    if address == (tensor.storage_offset() * dtype.itemsize if hasattr(tensor, "storage_offset") else 0):
-        raise TypeError(
-            f"this {type(tensor).__name__} has no storage of its own: send a plain tensor, "
-            "such as full_tensor() or to_local() of a DTensor"
-        )
+    check_storage(tensor, address, dtype.itemsize)
     interface = {
         "version": 3,
         "data": (address, not is_writable),

@@ -23,7 +23,7 @@ def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> co
     """Starts a call of a function from `Channel.bind` or `Channel.proxy`, and returns without waiting for it.
 
     The call is queued by then, so no later call of this thread overtakes it on the way to the same server. That does
-    not hold while it waits for another call that receives into the same memory.
+    not hold while it waits for another call that receives into the same memory, or if it has tensors on a GPU.
 
     Its arrays are the caller's again when the future is done. The future counts as running, so it cannot be cancelled.
     All callbacks run on one thread, and must not block.

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias
 
-from . import _metadata, _native
+from . import _arrays, _device, _metadata, _native, _staging
 from ._context import Context, Requests, current
 from ._destination import Destination
 from ._errors import INTERNAL, Cancelled, RpcError
@@ -66,6 +66,8 @@ class Handler:
                     await self.pieces.finish(response, cx, runner)
 
             if cx._sender is None:
+                if _device.in_use:
+                    await self._to_host(cx, runner)
                 cx._reply(response, runner.host)
             else:
                 cx._sender.finish()
@@ -92,6 +94,8 @@ class Handler:
 
             response = await self._handle(cx, runner)
             # An interceptor may hold a lock that protects these arrays.
+            if _device.in_use and self.pieces is None:
+                await self._to_host(cx, runner)
             cx._copy_result()
             has_succeeded = True
         if not has_succeeded:
@@ -126,16 +130,34 @@ class Handler:
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
         iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
+        await self._to_host(cx, runner)
         sender = cx._open()
         try:
             async for item in iterator:
-                if not await runner.wait(sender.send(item if self.encode is None else self.encode(item, cx))):
+                message = item if self.encode is None else self.encode(item, cx)
+                if _device.in_use and type(message) is list and _device.among(message):
+                    message = await self._item_to_host(message, cx, runner)
+
+                sending = sender.send(message)
+                # That has made a copy, and the generator may want to resize or close this memory.
+                del message
+                if not await runner.wait(sending):
                     raise Cancelled("nobody reads the stream any more")
         finally:
             if inspect.isasyncgen(iterator):
                 await iterator.aclose()
             if inspect.isgenerator(items):
                 items.close()
+
+    async def _to_host(self, cx: Context, runner: Runner) -> None:
+        if cx._has_devices():
+            await runner.transfer(cx._to_host(self.is_async))
+
+    async def _item_to_host(self, parts: list[Any], cx: Context, runner: Runner) -> list[Any]:
+        if self.is_async:
+            # Other tasks run meanwhile, and may change the item.
+            parts = [it if type(it) is bytes else _arrays.snapshot(it) for it in parts]
+        return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
 
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
         """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 from numpy.typing import DTypeLike
 
-from . import _arrays, _dlpack, _dtypes, _native
+from . import _arrays, _dlpack, _dtypes, _native, _staging, _steps
 from ._arrays import ArrayLike
 from ._dtypes import Array
 
@@ -42,11 +42,12 @@ def freeze(arrays: Mapping[str, ArrayLike]) -> dict[str, Array]:
 
     Sending the result copies nothing, and processes on this host read it in place. A process that gets one of the
     arrays can read all of them. Each result takes a file descriptor, so freeze many arrays at once.
+    For tensors on a GPU, this blocks until their current stream has done its work.
     """
     originals = _arrays.to_arrays(arrays)
     pieces = []
     end = 0
-    for array in originals.values():
+    for array in _steps.run(_staging.to_host(list(originals.values()))):
         offset = end + (-end % array.itemsize)
         pieces.append((offset, _arrays.packed(array)))
         end = offset + array.nbytes

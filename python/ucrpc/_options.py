@@ -7,7 +7,7 @@ from typing import Any, Literal, TypedDict
 
 import numpy as np
 
-from . import _arrays, _layout, _metadata
+from . import _arrays, _device, _layout, _metadata
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._native import Tls
@@ -158,7 +158,7 @@ class Prepared:
         if (send := options.get("send")) is not None:
             arrays = _arrays.to_arrays(send)
             if is_deferred:
-                arrays = {name: it.astype(_arrays.wire_dtype(it), order="C") for name, it in arrays.items()}
+                arrays = {name: _arrays.packed_copy(it) for name, it in arrays.items()}
             else:
                 arrays = {name: _arrays.packed(it) for name, it in arrays.items()}
                 self.is_lent = not all(map(_arrays.is_immutable, arrays.values()))
@@ -178,6 +178,10 @@ class Prepared:
             self._expected = _layout.describe(into)
             if trailer := self._expected[1]:
                 self.targets.append(np.empty(len(trailer), np.uint8))
+
+    def has_devices(self) -> bool:
+        """If so, the call needs `Caller._stage` and `receive_response`."""
+        return bool(_device.among([*self.send, *(self.into or {}).values()]))
 
     def has_landed(self, description: str | None, length: int) -> bool:
         """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""

@@ -5,11 +5,13 @@
 
 import collections
 import errno
-from collections.abc import Callable, Iterable, Iterator, Set
+import math
+from collections.abc import Callable, Set
 
 import numpy as np
 
-from . import _arrays, _layout, _native, _targets
+from . import _arrays, _device, _layout, _native, _staging, _targets
+from ._cursor import Cursor
 from ._dtypes import Array
 from ._errors import ResourceExhausted, RpcError, bad_request, bad_response
 from ._layout import Form, Malformed
@@ -18,36 +20,10 @@ from ._steps import Steps
 # It follows the name of a method.
 SUFFIX = ":pieces"
 
-# One operation moves about so many bytes. That bounds the temporary copies of strided arrays.
-_BATCH = 16 << 20
+# One operation moves so many bytes. Over UCX, they are one message if the value has at least as many.
+_BATCH = _native.BATCH
 # A message of up to so many bytes is one piece.
 _SINGLE = 256 << 10
-
-
-def _split(array: Array) -> Iterator[Array]:
-    """Views of at most a batch each, in row-major order."""
-    if array.nbytes <= _BATCH:
-        yield array
-    elif len(array) == 1:
-        yield from _split(array[0])
-    else:
-        yield from _split(array[: len(array) // 2])
-        yield from _split(array[len(array) // 2 :])
-
-
-def _batches(arrays: Iterable[Array]) -> Iterator[list[Array]]:
-    batch: list[Array] = []
-    size = 0
-    for array in arrays:
-        for part in _split(array):
-            if size + part.nbytes > _BATCH:
-                yield batch
-                batch = []
-                size = 0
-            batch.append(part)
-            size += part.nbytes
-    if batch:
-        yield batch
 
 
 def _too_large(text: str) -> RpcError:
@@ -68,17 +44,29 @@ class Outgoing:
         # These are the codes of a message that travels whole.
         _check_size(self.size, limit, whose, bad_response if whose == "server" else bad_request)
         self._head = b"%b\n%b\n" % (message, _native.describe(arrays).encode())
-        self._arrays = list(arrays.values())
+        self.arrays = list(arrays.values())
 
-    def send(self, sender: _native.Sender, replies: _native.Receiver | None = None) -> Steps[bool]:
-        """Returns false if the peer has stopped reading, or has already replied."""
-        if self.size <= _SINGLE:
-            return bool((yield sender.send([self._head, *map(_arrays.packed, self._arrays)])))
+    def send(
+        self, sender: _native.Sender, batches: _native.Batches | None, replies: _native.Receiver | None = None
+    ) -> Steps[bool]:
+        """Returns false if the peer has stopped reading, or has already replied. The caller has waited for devices."""
+        device = _staging.device_of(self.arrays)
+        if self.size <= _SINGLE and device is None:
+            return bool((yield sender.send([self._head, *map(_arrays.packed, self.arrays)])))
 
+        if self.size < _BATCH:
+            batches = None
+        if batches is not None:
+            batches.want()
         if not (yield sender.send(self._head)):
             return False
-        for batch in _batches(self._arrays):
-            if not (yield sender.send_pieces(list(map(_arrays.packed, batch)), replies)):
+
+        cursor = Cursor(self.arrays, _BATCH)
+        if device is not None:
+            return (yield from _staging.send(cursor, device, sender, batches, replies))
+        for spans in cursor:
+            buffers = [part.source(start, stop) for part, start, stop in spans]
+            if not (yield sender.send_pieces(buffers, batches is not None, replies)):
                 return False
         return True
 
@@ -96,10 +84,14 @@ class Incoming:
         self._forms = forms
         self._unread = unread
         self._rest = rest
+        self._batches: _native.Batches | None = None
+        """If it is set, the sender waits until the first read has offered them."""
         self._targets: dict[str, list[Array]] = collections.defaultdict(list)
 
     @staticmethod
-    def begin(stream: _native.Receiver, limit: int, whose: str) -> Steps["Incoming"]:
+    def begin(stream: _native.Receiver, batches: _native.Batches | None, limit: int, whose: str) -> Steps["Incoming"]:
+        if batches is not None:
+            batches.hold()
         yield stream.ready()
         if (unread := stream.pop()) is None:
             raise Malformed("the stream has no message")
@@ -107,11 +99,16 @@ class Incoming:
         message = unread.readline()[:-1]
         forms, length = _layout.parse(unread.readline().decode(errors="replace"))
         _check_size(len(message) + length, limit, whose, _too_large)
-        return Incoming(message, forms, len(message) + length, unread, stream)
+        incoming = Incoming(message, forms, len(message) + length, unread, stream)
+        if length >= _BATCH:
+            incoming._batches = batches
+        elif batches is not None:
+            batches.release(False)
+        return incoming
 
     @staticmethod
     def of_request(request: _native.Request) -> "Incoming":
-        """A message that has arrived whole, so that `read` never waits."""
+        """A message that has arrived whole, so that `read` waits only for a device."""
         unread = _native.Unread(request.attachment or b"")
         forms = _layout.forms_in(_layout.find(request.metadata), len(unread), unread.tail)
         _, nothing = _native.pipe()
@@ -123,21 +120,39 @@ class Incoming:
             self._targets[name].append(into[path])
 
     def placed(self) -> dict[str, Array]:
-        return {name: targets[0] for name, targets in self._targets.items()}
+        return {name: _device.unwrap(targets[0]) for name, targets in self._targets.items()}
+
+    def has_devices(self) -> bool:
+        return _device.in_use and any(map(_device.among, self._targets.values()))
 
     def read_until(self, needed: Set[str]) -> Steps[None]:
         """Reads these arrays, and all before them."""
         names = list(self._forms)[len(self.arrays) :]
         while names and names[-1] not in needed:
             names.pop()
+        if not names:
+            return
 
-        for batch in _batches(map(self._memory_for, names)):
-            buffers = [it if _arrays.is_packed(it) else np.empty(it.shape, _arrays.wire_dtype(it)) for it in batch]
-            if not (yield self._rest.fill(self._unread, buffers)):
-                raise Malformed("the stream ends before its arrays")
-            for part, buffer in zip(batch, buffers, strict=True):
-                if part is not buffer:
-                    np.copyto(part, buffer)
+        cursor = Cursor(map(self._memory_for, names), _BATCH)
+        device = _staging.device_of(targets[0] for targets in self._targets.values())
+        if device is None:
+            is_whole = yield from self._fill(cursor)
+        else:
+            size = sum(math.prod(self._forms[name].shape) * self._forms[name].dtype.itemsize for name in names)
+            is_whole = yield from _staging.receive(cursor, size, device, self._unread, self._rest, self._batches)
+        if not is_whole:
+            raise Malformed("the stream ends before its arrays")
+
+    def _fill(self, cursor: Cursor) -> Steps[bool]:
+        if self._batches is not None:
+            self._batches.release(True)
+
+        for spans in cursor:
+            if not (yield self._rest.fill(self._unread, [part.target(start, stop) for part, start, stop in spans])):
+                return False
+            for part, _, stop in spans:
+                part.written(stop)
+        return True
 
     def _memory_for(self, name: str) -> Array:
         kind, shape, dtype, _ = self._forms[name]
@@ -148,10 +163,18 @@ class Incoming:
         """Reads all other arrays, and fills all targets."""
         yield from self.read_until(self._forms.keys())
         for name, targets in self._targets.items():
+            source = self.arrays[name]
             for target in targets:
-                if target is not self.arrays[name]:
-                    np.copyto(target, self.arrays[name])
-            self.arrays[name] = targets[0]
+                if target is source:
+                    continue
+                if _device.among([target, source]):
+                    yield from _staging.copy([target], [source])
+                else:
+                    np.copyto(target, source)
+            self.arrays[name] = _device.unwrap(targets[0])
+
+    def discard_unread(self) -> None:
+        self._unread.clear()
 
     def end(self) -> Steps[None]:
         """Waits for the end of the stream, which says whether its sender has succeeded."""

@@ -5,10 +5,11 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 import numpy as np
 
-from . import _layout, _metadata, _native, _targets
+from . import _device, _layout, _metadata, _native, _staging, _targets
 from ._dtypes import Array
 from ._errors import bad_response
 from ._options import Prepared
+from ._steps import Steps
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -19,13 +20,15 @@ Parts: TypeAlias = tuple[_metadata.Entries, _native.Buffer | None, int]
 class Contents:
     """The metadata and the arrays of one message. `sources` are views of the attachment, or `placed` by the caller."""
 
-    __slots__ = ("arrays", "metadata", "placed", "sources")
+    __slots__ = ("arrays", "metadata", "placed", "sources", "uploads")
 
     def __init__(self, metadata: dict[str, str], sources: dict[str, Array], placed: Container[str] = ()):
         self.metadata = metadata
         self.sources = sources
         self.placed = placed
         self.arrays: dict[str, Array] | None = None
+        self.uploads: tuple[list[Array], list[Array]] | None = None
+        """Targets on a device that are not filled yet, and their sources."""
 
 
 class Received:
@@ -67,6 +70,8 @@ class Received:
 
 
 def _read_only(array: Array) -> Array:
+    if _device.in_use and _device.is_on_device(array):
+        return array
     view = array.view()
     view.flags.writeable = False
     return view
@@ -109,10 +114,26 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
         return Contents(metadata, sources)
 
     names = _targets.match(into, sources, message, "response")
+    on_device = [path for path, it in into.items() if isinstance(it, _device.OnDevice)] if _device.in_use else []
+    given = into | {path: _device.unwrap(into[path]) for path in on_device} if on_device else into
     for path, target in into.items():
-        np.copyto(target, sources[names[path]])
-    placed = {name: into[path] for path, name in names.items()} | into
-    return Contents(metadata, sources | placed, placed)
+        if given[path] is target:
+            np.copyto(target, sources[names[path]])
+
+    placed = {name: given[path] for path, name in names.items()} | given
+    contents = Contents(metadata, sources | placed, placed)
+    if on_device:
+        contents.uploads = [into[path] for path in on_device], [sources[names[path]] for path in on_device]
+    return contents
+
+
+def receive_response(parts: Parts | None, prepared: Prepared, message: bytes) -> Steps[Reply[bytes]]:
+    """Like `unpack_response`, and also fills the targets on a device."""
+    contents = unpack_response(parts, prepared, message)
+    if contents is not None and contents.uploads is not None:
+        yield from _staging.copy(*contents.uploads)
+        contents.uploads = None
+    return Reply(message, contents)
 
 
 def _assume_description(into: dict[str, Array], length: int) -> str:

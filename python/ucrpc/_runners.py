@@ -22,7 +22,7 @@ from ._visit import Visit
 
 T = TypeVar("T")
 
-# Seconds that a client may take for one batch of 16 MiB, even without a deadline.
+# Seconds that a client may take for one batch of 8 MiB, even without a deadline.
 _STALL = 30.0
 # Nothing interrupts a thread when its call ends, so one that waits looks at the call after so many seconds.
 _LOOK_AGAIN = 0.05
@@ -48,12 +48,14 @@ class Runner(abc.ABC):
         """Makes a context manager of the program fit for the lifecycle's `async with`."""
 
     async def transfer(self, steps: Steps[T]) -> T:
-        """Moves arrays from or to the client, which must not stall."""
+        """Moves arrays from or to a device, or the client, which must not stall."""
         return await _steps.run_async(steps, self._wait_for_client)
 
     async def _wait_for_client(self, step: Step) -> Any:
+        if isinstance(step, Timed):
+            return await self.wait(step)
         try:
-            return await self.wait(Timed(step, _STALL) if isinstance(step, _native.Op) else step)
+            return await self.wait(Timed(step, _STALL))
         except TimeoutError as error:
             if isinstance(error, RpcError):
                 raise

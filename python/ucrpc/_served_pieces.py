@@ -7,9 +7,9 @@ one. They run inside the interceptors, which may hold a lock on the arrays, unle
 import contextlib
 import enum
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from . import _arrays, _metadata, _native
+from . import _arrays, _device, _metadata, _native, _staging
 from ._context import TRAILER_KEY, Context
 from ._destination import Destination
 from ._errors import Cancelled, ResourceExhausted, bad_request
@@ -57,8 +57,11 @@ class Pieces:
         """Reads the client's stream, and returns the JSON of the request."""
         stream = cx._request.take_messages()
         assert stream is not None
+        # Unread batches hold pinned memory, and a traceback may keep this frame.
+        cx._until_end().callback(stream.close)
         try:
-            request = await runner.transfer(Incoming.begin(stream, self._max_message, "server"))
+            request = await runner.transfer(Incoming.begin(stream, cx._request.batches(), self._max_message, "server"))
+            cx._until_end().callback(request.discard_unread)
             # The number of workers bounds the memory of plain handlers.
             if is_async:
                 cx._until_end().enter_context(self._taking(request.size))
@@ -85,6 +88,8 @@ class Pieces:
             is_detached = all(_arrays.is_immutable(it) or not _arrays.needs_no_snapshot(it) for it in result.values())
             cx._copy_result()
             if is_detached:
+                # A copy on a device is only queued so far.
+                await _wait_for_writers(result.values(), cx, runner)
                 return
         await self._send(message, cx, runner)
 
@@ -102,11 +107,17 @@ class Pieces:
 
     async def _send(self, message: bytes, cx: Context, runner: Runner) -> None:
         response = Outgoing(message, cx._take_arrays(), self._max_message, "server")
+        await _wait_for_writers(response.arrays, cx, runner)
         sender = cx._open()
         # Interceptors may still call `cx.send`.
         cx._is_in_pieces = True
-        if not await runner.transfer(response.send(sender)):
+        if not await runner.transfer(response.send(sender, cx._request.batches())):
             raise Cancelled("nobody reads the result any more")
+
+
+async def _wait_for_writers(arrays: Iterable[object], cx: Context, runner: Runner) -> None:
+    if tensors := _device.among(arrays):
+        await runner.transfer(_staging.wait_for_writers(tensors, cx._check_awaited))
 
 
 def _send_trailer(sender: _native.Sender, metadata: dict[str, str]) -> Steps[None]:

@@ -201,7 +201,7 @@ class Service(Servable):
         - The result is read while it leaves, so nothing may change it until then. It is copied first if it has at most
           256 MiB and the handler is async, or at most 64 MiB and the server has interceptors.
         - The call is neither repeated nor hedged once its pieces have begun. The server ends it if the client takes
-          more than 30 s for 16 MiB.
+          more than 30 s for 8 MiB.
         - The requests that async handlers get in pieces have at most twice `max_message` together, or 1 GiB if that
           is more.
         """

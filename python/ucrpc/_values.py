@@ -20,6 +20,7 @@ import msgspec.inspect as kinds
 import numpy as np
 
 from . import _arrays, _dlpack, _dtypes, _json, _native, _unset
+from ._device import OnDevice
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
@@ -28,7 +29,7 @@ from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
-_UNCHANGED = (*_BYTES, np.ndarray)
+_UNCHANGED = (*_BYTES, np.ndarray, OnDevice)
 
 # NumPy's scalars, and the types of Python that they travel as.
 _NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}

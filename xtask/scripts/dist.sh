@@ -106,7 +106,7 @@ test_wheel() ( # ARCHITECTURE
     python3 -m venv --clear "$work/tests"
     "$work/tests/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt "$out"/*"$1.whl"
     # This checkout has no history, from which the earlier release's wheel could be built.
-    UCRPC_PEERS=$work/debug "$work/tests/bin/pytest" --quiet --ignore test_released.py -k 'not 768573b6'
+    UCRPC_PEERS=$work/debug "$work/tests/bin/pytest" --quiet --ignore test_released.py -k 'not 768573b6 and not b3e077ae'
 )
 
 # Uses the files of this machine's architecture as somebody without Rust would.

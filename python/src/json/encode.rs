@@ -21,7 +21,7 @@ use super::{
     lists,
     references::{ARRAY, BYTES},
 };
-use crate::{callback, errors::invalid};
+use crate::{callback, errors::invalid, memory::device::DeviceArray};
 
 /// The encoder looks for a cycle at this depth, and whenever the depth has doubled.
 const FIRST_CHECK: usize = 64;
@@ -156,7 +156,9 @@ impl<'py> Encoder<'py> {
         } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
             self.text.push(b'[');
             self.enter(Rest::Tuple(tuple.iter()), origin)
-        } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
+        } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?)
+            || value.is_instance_of::<DeviceArray>()
+        {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
             let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?, (value,))?;

@@ -65,7 +65,8 @@ impl<'py> Resolver<'py> {
             return Ok(copy);
         }
 
-        let copy = array.call_method0(intern!(name.py(), "tobytes"))?;
+        let to_bytes = array.getattr_opt(intern!(name.py(), "tobytes"))?;
+        let copy = to_bytes.ok_or_else(|| invalid("it has bytes where into has a tensor on a device"))?.call0()?;
         self.copies.set_item(name, &copy)?;
         Ok(copy)
     }

@@ -6,12 +6,13 @@ use pyo3::{ffi, prelude::*};
 use ucrpc::{Bytes, RecvBuf, transport::gather::Memory};
 
 use super::{
+    device::{self, DeviceArray},
     footprint::{Block, Dimension},
     release::{allow_forks, count_released, release},
 };
 
 /// Bytes of a copied piece. Several fit into a stream's window and a core's cache, and the pool reuses their buffers.
-const PIECE: usize = 512 << 10;
+pub(crate) const PIECE: usize = 512 << 10;
 
 /// A shorter copy keeps the GIL, because getting that back from a computing thread takes 5 ms.
 const LONG_COPY: usize = 256 << 10;
@@ -65,6 +66,10 @@ pub(crate) fn with_bytes_mut<T>(object: &Bound<'_, PyAny>, write: impl FnOnce(&m
 
 /// Where the elements of an array lie. `None` if it has none.
 pub(crate) fn block_of(object: &Bound<'_, PyAny>) -> PyResult<Option<Block>> {
+    if let Ok(array) = object.cast::<DeviceArray>() {
+        return device::block_of(array);
+    }
+
     let view = View::new(object, ffi::PyBUF_STRIDES)?;
     let raw = &*view.0;
     let dimension = |index| {
@@ -170,13 +175,14 @@ pub(crate) struct Copies {
     index: usize,
     at: usize,
     left: usize,
+    piece: usize,
 }
 
 impl Copies {
-    pub(crate) fn new(objects: &[Bound<'_, PyAny>]) -> PyResult<Self> {
+    pub(crate) fn new(objects: &[Bound<'_, PyAny>], piece: usize) -> PyResult<Self> {
         let sources = objects.iter().map(Export::readable).collect::<PyResult<Vec<_>>>()?;
         let left = sources.iter().map(|source| source.len).sum();
-        Ok(Self { sources, index: 0, at: 0, left })
+        Ok(Self { sources, index: 0, at: 0, left, piece })
     }
 
     pub(crate) fn bytes_left(&self) -> usize {
@@ -192,7 +198,7 @@ impl Iterator for Copies {
             return None;
         }
 
-        let mut piece = Memory::new(self.left.min(PIECE));
+        let mut piece = Memory::new(self.left.min(self.piece));
         let mut done = 0;
         while done < piece.len() {
             let rest = &self.sources[self.index].as_ref()[self.at..];
