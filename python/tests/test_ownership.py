@@ -39,6 +39,11 @@ def model(step: int, dtype: str = "int32") -> dict[str, Array]:
     return {f"layers.{n}": np.full(30_000, step, dtype) for n in range(6)}
 
 
+def placed(state: dict[str, Array]) -> dict[str, Array]:
+    """`device_tensors.py` replaces this, and draws a device for each array."""
+    return state
+
+
 def steps_in(state: dict[str, Array]) -> set[int]:
     return {int(value) for array in state.values() for value in (array.min(), array.max())}
 
@@ -49,7 +54,7 @@ ManualEngine: Any = definitions_of_the_manual()["Engine"]
 class Engine(ManualEngine):  # type: ignore[misc]
     def __init__(self) -> None:
         super().__init__()
-        self.state = model(0)
+        self.state = placed(model(0))
         self.mixtures: list[tuple[int, set[int]]] = []
 
     def _check(self, step: int) -> None:
@@ -104,7 +109,7 @@ async def act(chance: random.Random, channel: Any, step: int, reads: bool) -> No
     """One drawn call, which may not fit, break off, time out or be cancelled."""
     await asyncio.sleep(chance.random() * 0.02)
     remote = channel.proxy(Engine, NAME, timeout=chance.choice([PATIENCE, PATIENCE, chance.random() * 0.03]))
-    calls = [lambda: remote.load(step, model(step))] * 4
+    calls = [lambda: remote.load(step, placed(model(step)))] * 4
     calls += [lambda: remote.load(step, model(step, "int64")), lambda: break_off(channel, step)]
     call = asyncio.ensure_future(chance.choice(calls + [lambda: read(remote)] * reads)())
     if chance.random() < 0.3:
@@ -124,21 +129,26 @@ def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
 ) -> None:
     """Without the manual's interceptor, only the handler of a load can rely on that."""
     monkeypatch.setattr(_pieces, "_BATCH", 100_000)
+    overlap_loads(kind, is_guarded, seed, ["tcp", "shm", "ucx"][seed % 3])
+
+
+def overlap_loads(kind: str, is_guarded: bool, seed: int, transport: str) -> None:
     make, workers = SERVERS[kind]
     engine = make()
     service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}})
 
     async def main(address: str) -> None:
         channels = [ucrpc.AsyncChannel(address, timeout=PATIENCE) for _ in range(3)]
+        await asyncio.gather(*(it.connect() for it in channels))
         remote = channels[0].proxy(AsyncEngine, NAME)
         for first in range(10, 40, 10):
             chances = {step: random.Random(f"{seed} {step}") for step in range(first, first + 8)}
             await asyncio.gather(*(act(it, it.choice(channels), step, is_guarded) for step, it in chances.items()))
 
-            await remote.load(first + 9, model(first + 9))
+            await remote.load(first + 9, placed(model(first + 9)))
 
     interceptors = [engine._guard] if is_guarded else []
-    address = listen_address(["tcp", "shm"][seed % 2])
+    address = listen_address(transport)
     with ucrpc.Server(address, service, workers=workers, interceptors=interceptors) as server:
         asyncio.run(main(server.address))
     assert not engine.mixtures

@@ -4,6 +4,9 @@
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
 # python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the wheels of all releases are peers.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
+# python.sh torch: after build, installs that wheel in python/target/torch, and compiles the tests' device. torch is that of
+#   TORCH_PYTHON, by default conda-forge's for CPUs. With one for CUDA, the tests take the host's GPUs.
+# python.sh devices [ARGUMENT...]: runs the tests of tensors on a device there.
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
 set -eu
 cd "$(dirname "$0")/../../python"
@@ -83,6 +86,20 @@ test)
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
+torch)
+    bin=$out/torch/bin
+    "${TORCH_PYTHON:-../target/tools/torch/bin/python}" -m venv --clear "$out/torch"
+    # Unlike --system-site-packages, this also finds a torch that is in another venv.
+    "${TORCH_PYTHON:-../target/tools/torch/bin/python}" -c 'import site; print(*site.getsitepackages(), sep="\n")' \
+        >"$("$bin/python" -c 'import site; print(site.getsitepackages()[0])')/torch.pth"
+    pip_install --ignore-installed --no-deps "$out"/dist/*.whl
+    pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pytest
+    "$bin/python" tests/accelerator.py
+    ;;
+devices)
+    cd tests
+    exec "$out/torch/bin/python" -m pytest --quiet device_tensors.py "$@"
+    ;;
 fuzz)
     pip_install atheris
     mkdir -p "$out/fuzz"
@@ -97,7 +114,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, api, test, fuzz or models" >&2
+    echo "use build, api, test, torch, devices, fuzz or models" >&2
     exit 2
     ;;
 esac

@@ -97,6 +97,10 @@ pub(crate) const VALGRIND: Need = debian("valgrind", || works("valgrind --versio
 pub(crate) const PIP: Need = debian("python3-pip", || works("python3 -m pip --version"));
 pub(crate) const VENV: Need =
     debian("python3-venv", || works("python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'"));
+/// torch for CPUs with its headers, and without Intel's large BLAS.
+pub(crate) const TORCH: Need = conda("torch", "python=3.11 pytorch-cpu=2.10 'libblas=*=*openblas'", || {
+    tools().join("torch/bin/torchrun").exists()
+});
 pub(crate) const REDIS: Need =
     debian("redis-server redis-tools", || works("redis-server --version && redis-benchmark --version"));
 /// The programs that use and watch ucblk in its tests.

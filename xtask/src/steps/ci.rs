@@ -5,9 +5,9 @@ use super::{
     step::{FULL_COUNTS, Long, STEP, Step},
 };
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE, MDBOOK,
-    NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS,
-    VENV, VERBS_HEADERS,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, TORCH, UCX,
+    UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -225,13 +225,17 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "python",
-        about: "the Python package: lints, types, and pytest with Rust peers; the long form adds fuzzing, torch and models",
-        needs: &[UCX, VENV, CURL, ETCD, HISTORY],
+        about: "the Python package: lints, types, and pytest with Rust peers and a simulated GPU; the long form adds fuzzing and models",
+        needs: &[UCX, VENV, CURL, ETCD, HISTORY, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",
+            "sh xtask/scripts/python.sh torch",
         ],
-        lines: &["sh xtask/scripts/python.sh test"],
+        lines: &[
+            "sh xtask/scripts/python.sh test",
+            "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
+        ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
     },

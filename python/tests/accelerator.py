@@ -1,0 +1,91 @@
+"""The devices of the tests: the host's GPUs if torch has any, and otherwise "sim:0" and "sim:1" of `accelerator.cpp`.
+
+The first import compiles that file.
+"""
+
+import contextlib
+import ctypes
+import hashlib
+import os
+import subprocess
+import sys
+import threading
+import types
+from pathlib import Path
+
+import torch
+
+IS_REAL = torch.cuda.is_available()
+# A GPU's clock has between one and two of these in a second.
+_GIGACYCLE = 1 << 30
+
+
+def _build():
+    source = Path(__file__).with_suffix(".cpp")
+    digest = hashlib.sha256(source.read_bytes() + torch.__config__.show().encode()).hexdigest()[:16]
+    library = source.parent.parent / f"target/accelerator-{digest}.so"
+    if not library.exists():
+        library.parent.mkdir(exist_ok=True)
+        partial = library.with_suffix(f".{os.getpid()}")
+        # conda keeps torch's headers and libraries in its prefix, and pip in the package.
+        roots = [Path(torch.__file__).parent, sys.base_prefix]
+        paths = [flag for root in roots for flag in (f"-isystem{root}/include", f"-L{root}/lib")]
+        flags = ["-std=c++20", "-Wall", "-shared", "-fPIC", *paths]
+        subprocess.run(["c++", *flags, source, "-lc10", "-ltorch_cpu", "-o", partial], check=True)
+        partial.rename(library)
+    return library
+
+
+def _simulate():
+    library = ctypes.CDLL(_build())
+    library.count_pageable_bytes.restype = ctypes.c_size_t
+    torch.utils.rename_privateuse1_backend("sim")
+
+    module = types.ModuleType("sim")
+    module.is_available = module.is_initialized = lambda: True
+    # Without `_lazy_init`, torch takes the device for unused, and skips `synchronize`.
+    module._lazy_init = module._is_in_bad_fork = module.manual_seed_all = lambda *_: False
+    module.device_count = lambda: 2
+    module.current_device = torch.accelerator.current_device_index
+    torch._register_device_module("sim", module)
+    torch.set_num_threads(1)
+    return library
+
+
+_library = None if IS_REAL else _simulate()
+FIRST = torch.device("cuda" if IS_REAL else "sim", 0)
+LAST = torch.device(FIRST.type, torch.accelerator.device_count() - 1)
+
+
+def delay():
+    """Makes the next work of the current stream late. On the simulated devices, all work is."""
+    if IS_REAL:
+        torch.cuda._sleep(_GIGACYCLE // 4)
+
+
+@contextlib.contextmanager
+def long_kernel():
+    """Keeps the current stream busy during the block. It fails if the block has waited for that stream."""
+    stream = torch.accelerator.current_stream()
+
+    def hold(is_held):
+        if not IS_REAL:
+            _library.hold_stream(stream.device_index, stream.stream_id, is_held)
+        elif is_held:
+            torch.cuda._sleep(8 * _GIGACYCLE)
+
+    hold(True)
+    end = stream.record_event()
+    rescue = threading.Timer(30, hold, [False])
+    rescue.start()
+    try:
+        yield
+        assert not end.query(), "something has waited for the kernel"
+    finally:
+        rescue.cancel()
+        hold(False)
+
+
+def pageable_bytes():
+    """What the driver has copied with a processor. `None` for a real one, which does not tell."""
+    return None if IS_REAL else _library.count_pageable_bytes()

@@ -1,0 +1,509 @@
+"""torch's tensors on a device. `sh xtask/scripts/python.sh devices` runs these tests with a Python that has torch."""
+
+import asyncio
+import contextlib
+import dataclasses
+import itertools
+import os
+import random
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Iterator
+from typing import Any
+
+import pydantic
+import pytest
+import test_ownership
+import torch
+from accelerator import FIRST, LAST, delay, long_kernel
+from support import HERE, PATIENCE, listen_address, run, start_script, until
+from test_cancellation import eventually
+from test_manual import blocks
+
+import ucrpc
+from ucrpc import _copiers, _native, _pieces, _pinned
+
+State = dict[str, torch.Tensor]
+N = 200_000
+NAME = "test.Engine"
+# On the simulated card, `auto://` takes only RDMA, whereas `ucx://` would add UCX's shared memory.
+UCX = "auto" if "CARD_FABRIC" in os.environ else "ucx"
+TRANSPORTS = ["tcp", "shm", UCX]
+
+# No earlier call can have left the next one in a buffer.
+fresh = itertools.count(100)
+
+
+def full(value, on=FIRST):
+    tensor = torch.empty(N, device=on).fill_(value)
+    torch.accelerator.synchronize(on)
+    return tensor
+
+
+def fill_late(tensor, value):
+    delay()
+    return tensor.fill_(value)
+
+
+def holds(tensor, value):
+    return bool((torch.as_tensor(tensor).cpu() == value).all())
+
+
+def same(one, other):
+    def raw(tensor):
+        return tensor.cpu().clone(memory_format=torch.contiguous_format).reshape(-1).view(torch.uint8)
+
+    return one.keys() == other.keys() and all(torch.equal(raw(one[name]), raw(other[name])) for name in one)
+
+
+@dataclasses.dataclass
+class Sample:
+    logits: torch.Tensor
+
+
+class Batch(pydantic.BaseModel, arbitrary_types_allowed=True):
+    rows: list[torch.Tensor]
+    step: int | str
+
+    @pydantic.field_validator("rows")
+    @classmethod
+    def _has_rows(cls, rows):
+        assert rows[0].dim() == 1
+        return rows
+
+
+class Engine:
+    def __init__(self):
+        self.state = {"w": full(5)}
+        self.seen = []
+        self.failures = []
+        self.calls = 0
+
+    def load(self, state: State) -> None:
+        assert all(state[name].data_ptr() == it.data_ptr() for name, it in self.state.items() if it.numel())
+        assert ucrpc.context().views.keys() == ucrpc.context().arrays.keys()
+        self.seen.append({name: it.cpu() for name, it in state.items()})
+
+    def weights(self, value: int | None = None) -> State:
+        if value is not None:
+            fill_late(self.state["w"], value)
+        return self.state
+
+    def echo(self, sample: Sample, batch: Batch) -> Sample:
+        assert sample.logits.is_cpu
+        return Sample((sample.logits + batch.rows[0]).to(LAST))
+
+    def items(self, first: torch.Tensor) -> Iterator[torch.Tensor]:
+        ucrpc.context().send({"before": self.state["w"]})
+        return (fill_late(self.state["w"], first[0].item() + it) for it in range(3))
+
+    def ping(self) -> None:
+        pass
+
+    @contextlib.contextmanager
+    def _watch(self, method, cx):
+        self.calls += 1
+        try:
+            yield
+        except BaseException:
+            self.failures.append(cx.has_written)
+            raise
+
+
+class AsyncEngine(Engine):
+    async def load(self, state: State) -> None:
+        super().load(state)
+
+    async def weights(self, value: int | None = None) -> State:
+        return super().weights(value)
+
+
+def connected(address):
+    channel = ucrpc.Channel(address, timeout=PATIENCE)
+    channel.connect()
+    assert not address.startswith(UCX) or channel.transports[-1] == "ucx"
+    return channel
+
+
+@contextlib.contextmanager
+def serving(transport, kind):
+    engine = AsyncEngine() if kind == "async" else Engine()
+    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}}, exact_into=True)
+    options = {} if kind == "plain" else {"workers": 3, "interceptors": [engine._watch]}
+    with ucrpc.Server(listen_address(transport), service, **options) as server:
+        engine.address = server.address
+        with connected(server.address) as channel:
+            yield engine, channel, channel.proxy(Engine, NAME)
+
+
+@pytest.fixture(autouse=True)
+def small_batches(monkeypatch):
+    """They end in the middle of elements. Every test must give back its pinned memory."""
+    monkeypatch.setattr(_pieces, "_BATCH", 131_071)
+    yield
+    until(lambda: busy_blocks() == 0)
+
+
+def busy_blocks():
+    return sum(it.is_busy() for it in _pinned._pools[-1].blocks)
+
+
+@pytest.fixture(params=list(itertools.product(TRANSPORTS, ["plain", "workers", "async"])), ids="-".join)
+def served(request, size):
+    with serving(*request.param) as parts:
+        yield parts
+
+
+def zoo():
+    shapes = {"int8": [3], "float64": [], "int64": [0, 4], "bfloat16": [301, 777], "float8_e4m3fn": [7], "bool": [9]}
+    shapes |= {"float32": [1, 1, N], "complex64": [5]}
+    state = {
+        name: (torch.randn(shape) * 50).to(getattr(torch, name)).to(device)
+        for (name, shape), device in zip(shapes.items(), itertools.cycle([FIRST, LAST]))
+    }
+    state |= {"host": torch.randn(299, 199).T, "turned": torch.randn(300, 500).to(FIRST).T}
+    state |= {"gaps": torch.randn(N).to(FIRST)[1::3], "one": torch.randn(9).to(FIRST)[::9]}
+    state["host16"] = torch.randn(N).bfloat16()
+    return state | {"tied": state["turned"]}
+
+
+def test_all_forms_travel_both_ways(served):
+    engine, channel, remote = served
+    with torch.inference_mode():
+        engine.state = zoo()
+    remote.load(sent := zoo())
+    assert same(sent, engine.seen[0])
+
+    own = zoo() | {"tied": torch.empty(500, 300, device=LAST)}
+    got = channel.bind(remote.weights, into=own)()
+    assert same(own, sent) and got["gaps"] is own["gaps"]
+
+    got = remote.weights()
+    assert same(got, sent) and all(it.is_cpu for it in got.values())
+    assert holds(remote.echo(Sample(full(3)), Batch(rows=[full(4)], step=1)).logits, 7)
+
+
+def test_a_send_sees_what_its_stream_has_queued(served):
+    engine, _, remote = served
+    tensor = full(1, LAST)
+    with torch.Stream(LAST):
+        remote.load({"w": fill_late(tensor, value := next(fresh))})
+    assert holds(engine.seen[0]["w"], value)
+
+    # Only the future keeps this tensor, and another thread sends it.
+    with torch.Stream(FIRST):
+        future = ucrpc.future(remote.load, {"w": fill_late(full(1), value := next(fresh))})
+        torch.empty(N, device=FIRST).fill_(4)
+    future.result()
+    assert holds(engine.seen[1]["w"], value)
+
+    assert holds(remote.weights(value := next(fresh))["w"], value)
+    stream = remote.items(fill_late(full(1), first := next(fresh)))
+    assert holds(stream.arrays["before"], value)
+    assert [it.unique().item() - first for it in stream] == [0, 1, 2]
+
+
+def test_a_receive_waits_for_all_readers_and_is_there_for_all_streams(served):
+    engine, channel, remote = served
+    own = full(5)
+    fetch = channel.bind(remote.weights, into={"w": own})
+    for target, call in [(engine.state["w"], lambda: remote.load({"w": torch.full([N], 6.0)})), (own, fetch)]:
+        with torch.Stream(FIRST):
+            delay()
+            earlier = target.clone()
+        call()
+
+        with torch.Stream(FIRST):
+            assert holds(target, 6)
+        torch.accelerator.synchronize(FIRST)
+        assert holds(earlier, 5)
+
+
+def test_raw_calls_and_freeze_take_tensors():
+    service = ucrpc.Service("test.Raw")
+
+    @service.raw
+    def double(message, cx):
+        tensor = torch.from_dlpack(2 * cx.arrays["x"]).to(LAST)
+        cx.send({"x": tensor})
+        tensor.fill_(0)
+        return b""
+
+    own = full(0)
+    with ucrpc.Server(listen_address("tcp"), service) as server:
+        reply = ucrpc.Channel(server.address).call("test.Raw/double", send={"x": own.fill_(2)}, into={"x": own})
+        assert reply.arrays["x"] is reply.views["x"] is own and holds(own, 4)
+        reply = asyncio.run(ucrpc.AsyncChannel(server.address).call("test.Raw/double", send={"x": own}))
+        assert holds(reply.arrays["x"], 8)
+    assert (ucrpc.freeze({"x": fill_late(own, 9)})["x"] == 9).all()
+
+
+def test_other_tasks_may_change_what_was_returned_or_yielded(size):
+    service = ucrpc.Service("test.Reuse", typed=True)
+    scratch = full(0)
+
+    @service.method
+    async def one(value: float) -> torch.Tensor:
+        asyncio.get_running_loop().call_soon(lambda: scratch.fill_(-1).cpu())
+        return scratch.fill_(value)
+
+    @service.method
+    async def each(values: torch.Tensor) -> AsyncIterator[torch.Tensor]:
+        yield await one(values[0].item())
+
+    async def main():
+        async with ucrpc.AsyncServer(listen_address("tcp"), service) as server:
+            channel = ucrpc.AsyncChannel(server.address, timeout=PATIENCE)
+            assert holds(await channel.bind(one)(1), 1)
+            stream = channel.bind(each)(scratch.fill_(2))
+            scratch.fill_(3)
+            assert [holds(it, 2) async for it in stream] == [True]
+
+    asyncio.run(main())
+
+
+def test_a_result_is_read_inside_the_interceptors(size):
+    engine = Engine()
+
+    @contextlib.contextmanager
+    def overwrite(method, cx):
+        yield
+        with torch.Stream(FIRST):
+            engine.state["w"].fill_(-1).cpu()
+
+    with ucrpc.Server(listen_address("tcp"), ucrpc.Service.of(engine, NAME), interceptors=[overwrite]) as server:
+        assert holds(ucrpc.Channel(server.address, timeout=PATIENCE).proxy(Engine, NAME).weights()["w"], 5)
+
+
+def test_what_cannot_travel_writes_nothing(size):
+    with serving("tcp", "workers") as (engine, channel, remote):
+        for wrong, error, text in [
+            (full(1)[1:], ucrpc.InvalidArgument, "shape"),
+            (full(1).requires_grad_(), TypeError, "detach"),
+            (full(1).view(torch.complex64).conj(), TypeError, "resolve_conj"),
+            (full(1).view(torch.bits8), TypeError, "as uint8"),
+        ]:
+            with pytest.raises(error, match=text):
+                remote.load({"w": wrong})
+        with pytest.raises(ValueError, match="expanded"):
+            channel.bind(remote.weights, into={"w": full(0)[:1].expand(N)})()
+        assert holds(engine.state["w"], 5)
+
+        engine.state = {"w": full(0).view(torch.uint8)}
+        with pytest.raises(ucrpc.InvalidArgument, match="bytes where into has a tensor"):
+            remote.load({"w": bytes(4 * N)})
+        assert engine.failures == [False, False]
+
+
+@pytest.mark.parametrize("kind", ["workers", "async"])
+def test_a_long_kernel_stops_no_loop_and_outlasts_no_call(kind, size):
+    own = full(0)
+
+    async def main():
+        channel = ucrpc.AsyncChannel(engine.address, timeout=None)
+        remote = channel.proxy(Engine, NAME)
+        hurried = channel.proxy(Engine, NAME, timeout=0.05)
+        fetch = channel.bind(hurried.weights, into={"w": own})
+        for call in (hurried.load({"w": own}), fetch(), anext(hurried.items(own))):
+            with pytest.raises(ucrpc.DeadlineExceeded, match="on a device") as caught:
+                await call
+            assert caught.value.did_not_run
+
+        # These wait on the server.
+        calls = [asyncio.ensure_future(it) for it in (remote.load({"w": torch.ones(N)}), remote.weights())]
+        await eventually(lambda: engine.calls == 2)
+        await remote.ping()
+        assert all([it.cancel() for it in calls])
+        await eventually(lambda: engine.failures == [False, False])
+
+    with serving("tcp", kind) as (engine, _, _), long_kernel():
+        asyncio.run(main())
+    assert holds(own, 0) and holds(engine.state["w"], 5)
+
+
+def test_a_server_without_workers_serves_its_connections_during_a_kernel(size):
+    chosen = threading.Event()
+    own = full(0)
+    service = ucrpc.Service("test.Single", typed=True)
+
+    @service.method(into=lambda: chosen.set() or {"x": own})
+    def load(x: torch.Tensor) -> None:
+        pass
+
+    with ucrpc.Server(listen_address("shm"), service) as server:
+        with long_kernel():
+            loading = ucrpc.future(ucrpc.Channel(server.address, timeout=PATIENCE).bind(load), torch.ones(N))
+            assert chosen.wait(PATIENCE)
+            with pytest.raises(ucrpc.Unimplemented):
+                ucrpc.Channel(server.address, timeout=PATIENCE).call("test.Single/absent")
+        loading.result()
+    assert holds(own, 1)
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_a_cancelled_call_outlasts_its_copy_while_the_loop_runs(transport, size, monkeypatch):
+    own = full(0, LAST)
+    has_begun, may_end = threading.Event(), threading.Event()
+    write = _copiers.Copier.write
+
+    def slow_write(*arguments):
+        has_begun.set()
+        may_end.wait(PATIENCE / 2)
+        write(*arguments)
+
+    async def main():
+        channel = ucrpc.AsyncChannel(engine.address, timeout=PATIENCE)
+        await channel.connect()
+        remote = channel.proxy(Engine, NAME, into={"w": own})
+        call = asyncio.ensure_future(remote.weights())
+        await eventually(has_begun.is_set)
+        call.cancel()
+        has_ended, _ = await asyncio.wait([call], timeout=0.05)
+        may_end.set()
+        await asyncio.wait([call])
+        assert call.cancelled() and not has_ended
+
+    monkeypatch.setattr(_copiers.Copier, "write", slow_write)
+    with serving(transport, "workers") as (engine, _, _):
+        engine.state = {"w": torch.ones(N)}
+        asyncio.run(main())
+        assert_nothing_writes(own)
+
+
+def assert_nothing_writes(tensor):
+    assert holds(tensor.fill_(9), 9)
+    torch.accelerator.synchronize(tensor.device)
+    assert holds(tensor, 9)
+
+
+@pytest.mark.parametrize("transport", ["tcp", UCX])
+@pytest.mark.parametrize("fault", ["copy", "pin"])
+def test_a_fault_of_the_device_fails_one_call(fault, transport, size, monkeypatch):
+    copy = torch.Tensor.copy_
+
+    def fail(*arguments, **options):
+        if fault == "copy":
+            copy(*arguments, **options)
+            # Further batches arrive meanwhile, whose slots must come back too.
+            time.sleep(0.02)
+        raise RuntimeError("a planted fault")
+
+    monkeypatch.setattr(_copiers, "_copying", _copiers._Threads())
+    monkeypatch.setattr(_pinned, "_pools", [_pinned._Pool()])
+    own = full(1)
+    with serving(transport, "workers") as (engine, channel, remote):
+        with monkeypatch.context() as patch:
+            patch.setattr(*((torch.Tensor, "copy_") if fault == "copy" else (_copiers.Copier, "pin")), fail)
+            for call in (remote.weights, lambda: remote.load({"w": torch.ones(N)})):
+                with pytest.raises(ucrpc.Internal, match="RuntimeError"):
+                    call()
+            assert_nothing_writes(engine.state["w"])
+
+            patch.setattr(engine, "state", {"w": torch.ones(N)})
+            for call in (lambda: remote.load({"w": own}), channel.bind(remote.weights, into={"w": own})):
+                with pytest.raises(RuntimeError, match="planted"):
+                    call()
+            assert_nothing_writes(own)
+
+        remote.load({"w": own.fill_(2)})
+        assert holds(remote.weights()["w"], 2)
+
+
+def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
+    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr(_pinned, "_MAX_BLOCKS", 3)
+    monkeypatch.setattr(_pinned, "_pools", [pool := _pinned._Pool()])
+    leases = []
+    take = pool.take
+    monkeypatch.setattr(pool, "take", lambda connection: leases.append(take(connection)) or leases[-1])
+    service = ucrpc.Service("test.Pages", typed=True)
+
+    @service.method(into=lambda: {"x": torch.empty(N, device=FIRST)})
+    async def echo(x: torch.Tensor) -> torch.Tensor:
+        return x
+
+    def stall(channel):
+        sender, pieces = _native.pipe()
+        sender.send(b'{"x":{"$array":"x"}}\n[["x","float32",[%d]]]\n' % N).wait()
+        return sender, channel._native.open("test.Pages/echo:pieces", pieces, None, None).wait()[0]
+
+    with ucrpc.Server(listen_address(UCX), service) as server:
+        channels = [connected(server.address) for _ in range(2)]
+        stalled = []
+        for channel, held in zip(channels, [2, 3], strict=True):
+            stalled.extend(stall(channel) for _ in range(4))
+            until(lambda: len(leases) == len(stalled))
+            assert busy_blocks() == held
+
+        calls = [ucrpc.future(channels[0].bind(echo), full(value)) for value in range(20)]
+        assert all(holds(call.result(), value) for value, call in enumerate(calls))
+        for _, replies in stalled:
+            replies.close()
+
+
+PAUSABLE = """
+import sys, numpy, ucrpc
+service = ucrpc.Service("test.Engine", typed=True)
+
+@service.method
+def load(state: dict[str, numpy.ndarray]) -> None:
+    print(*numpy.unique(state["w"]))
+
+with ucrpc.Server(sys.argv[1], service) as server:
+    print(server.address)
+    sys.stdin.read()
+"""
+
+
+def test_a_paused_server_gets_its_own_bytes_after_other_transfers(monkeypatch):
+    """All its batches fit into the slots, so their lease ends before they are read."""
+    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr(_pieces, "_BATCH", N)
+    read = _copiers.Copier.read
+
+    def pause_and_read(*arguments):
+        monkeypatch.setattr(_copiers.Copier, "read", read)
+        child.pause()
+        read(*arguments)
+
+    with start_script(PAUSABLE, listen_address(UCX)) as child, serving(UCX, "workers") as (engine, _, remote):
+        monkeypatch.setattr(_copiers.Copier, "read", pause_and_read)
+        paused = connected(child.address).proxy(Engine, NAME)
+        late = ucrpc.future(paused.load, {"w": full(1)})
+        until(lambda: _copiers.Copier.read is read and not _pinned._pools[-1].blocks[0].is_leased)
+
+        remote.load({"w": full(2)})
+        child.resume()
+        late.result()
+        assert child.line() == "1.0" and holds(engine.state["w"], 2)
+
+
+@pytest.mark.parametrize("seed", test_ownership.SEEDS)
+@pytest.mark.parametrize("is_guarded", [True, False], ids=["manual", "unguarded"])
+@pytest.mark.parametrize("kind", test_ownership.SERVERS)
+def test_overlapping_loads_with_drawn_devices(kind, is_guarded, seed, size, monkeypatch):
+    chance = random.Random(f"{seed} {kind} {is_guarded}")
+
+    def placed(state):
+        return {name: torch.from_numpy(it).to(chance.choice([FIRST, LAST, "cpu"])) for name, it in state.items()}
+
+    monkeypatch.setattr(test_ownership, "placed", placed)
+    for engine in (test_ownership.Engine, test_ownership.AsyncEngine):
+        monkeypatch.setitem(engine.load.__annotations__, "state", dict[str, Any])
+    test_ownership.overlap_loads(kind, is_guarded, seed, chance.choice(TRANSPORTS))
+
+
+def test_claims_know_the_bytes_of_tensors():
+    pages = full(0).view(-1, 4)
+    claims = [_native.Claim([ucrpc._arrays.to_array(it)], None) for it in (pages[:, 0], pages[:, 1], pages[7])]
+    assert [it.is_waiting for it in claims] == [False, False, True]
+
+
+def test_a_model_takes_little_host_memory_and_over_rdma_no_copy():
+    run(sys.executable, HERE / "device_model.py", listen_address(UCX), "8")
+
+
+def test_the_program_of_the_manual_runs():
+    [program] = blocks("docs/python.md", "python,gpu")
+    exec(program.replace('"cuda"', f'"{FIRST}"'), {})
