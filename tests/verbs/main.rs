@@ -10,7 +10,9 @@ mod checks;
 mod costs;
 mod counts;
 mod hosts;
+mod keys;
 mod paths;
+mod silent;
 mod stalls;
 mod store;
 mod waiting;
@@ -35,7 +37,9 @@ fn trials() -> Vec<Trial> {
         checks::trials(),
         costs::trials(),
         hosts::trials(),
+        keys::trials(),
         paths::trials(),
+        silent::trials(),
         stalls::trials(),
         waiting::trials(),
     ]
@@ -51,12 +55,14 @@ fn run(group: &str, case: &str) {
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
+        "keys" => runtime.block_on(keys::run(case)),
         "paths" => paths::run(case),
         "paths-client" => runtime.block_on(paths::run_client(case)),
         "paths-server" => runtime.block_on(paths::serve()),
         "stalls" => stalls::run(),
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),
+        "silent" => silent::run(&runtime, case),
         "store" => runtime.block_on(store::serve()),
         _ => panic!("there is no group {group}"),
     }

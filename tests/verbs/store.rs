@@ -50,7 +50,8 @@ pub fn connection(prove_timeout: Duration) -> ucrpc::transport::ConnectionConfig
 pub async fn serve() {
     let server = Server::builder().service(EchoServer::new(Store::default()));
     let server = server.transport(ListenConfig::default().connection(connection(PATIENCE / 2)));
-    let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
+    let scheme = std::env::var("SCHEME").unwrap_or_else(|_| "auto".to_owned());
+    let server = server.listen(format!("{scheme}://127.0.0.1:0")).start().expect("a server");
     println!("listening on {}", server.address());
     tokio::task::spawn_blocking(parent_line).await.expect("no panic");
 }

@@ -12,6 +12,7 @@ use std::{
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::blocking::{BlockingPool, NoThread};
+pub use crate::connection::HeldBytes;
 pub use crate::driver::idle::SpinBackoff;
 pub use crate::driver::overdue::OVERDUE;
 pub use crate::driver::tokio::WakeBatch;

@@ -10,7 +10,7 @@ mod portable;
 mod receiver;
 
 pub use connecting::Connecting;
-pub use observer::Observer;
+pub use observer::{HeldBytes, Observer};
 pub use portable::Portable;
 pub use receiver::{Frames, Receiver, Recv};
 

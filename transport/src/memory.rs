@@ -31,6 +31,7 @@
 pub(crate) mod adopted;
 mod aligned;
 mod application;
+mod aside;
 pub(crate) mod budget;
 mod cache;
 mod counters;
@@ -58,6 +59,7 @@ mod waiters;
 
 pub use aligned::AlignedBuf;
 pub use application::{MemoryRegion, RegionBuf};
+pub(crate) use aside::SetAside;
 pub use cache::SizeClass;
 pub use counters::MemoryStats;
 pub(crate) use counters::counters;

@@ -44,8 +44,10 @@ mod ports;
 mod queues;
 mod readable;
 mod registry;
+mod reservations;
 mod resolve;
 mod settings;
+mod shares;
 mod sockets;
 mod start;
 mod status;
@@ -74,10 +76,10 @@ pub(crate) use payload::{Mode, Payload};
 pub(crate) use ports::Fit;
 pub use ports::{PortStatus, is_port_listed, rdma_ports};
 pub(crate) use sockets::{bytes_sent, bytes_unsent, nothing_arrived, retransmissions, unanswered};
-pub(crate) use start::Start;
+pub(crate) use start::{Occasion, Start};
 pub(crate) use survey::{Survey, Surveyed};
 pub use verbs::queue_pair_limit;
-pub(crate) use window::Windows;
+pub(crate) use window::{Window, Windows};
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 
 /// Largest AM header to send or accept, bytes. A worker may send less: see [`Worker::max_header`].

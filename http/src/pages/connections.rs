@@ -150,7 +150,7 @@ fn html_row(client: &ClientActivity, recent: &Activity, users: &str) -> Option<V
 }
 
 /// Shared memory and Unix sockets have no address.
-fn remote(info: &ConnectionInfo) -> String {
+pub(super) fn remote(info: &ConnectionInfo) -> String {
     info.peer.map_or_else(|| "this host".to_owned(), |peer| peer.to_string())
 }
 

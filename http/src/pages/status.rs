@@ -6,7 +6,9 @@ use ucrpc_rpc::{
     Code,
     server::{Activity, ErrorCounts, MethodLatency, Monitor, ServerStats},
 };
+use ucrpc_transport::__private::HeldBytes;
 
+use super::connections::remote;
 use crate::{
     metrics::{LONGEST, Process, RESIDENT, code_name},
     outcomes,
@@ -24,7 +26,7 @@ const ANSWERS: [&str; 7] =
     ["ENOENT", "EEXIST", "EINVAL", "ECANCELED", "ABORTED", "FAILED_PRECONDITION", "OUT_OF_RANGE"];
 const ALWAYS: u64 = 10;
 
-/// The most failing methods that get a line above the tables.
+/// The most failing methods, and the most silent clients, that get a line above the tables.
 const LINES: usize = 5;
 
 pub(super) fn page(server: &Monitor, view: View) -> Page {
@@ -86,6 +88,31 @@ fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String
         format!("{} of the calls of {}/{} fail, mostly with {code}", percent(*share), all.service, all.method)
     }));
     lines.extend((methods.len() > LINES).then(|| format!("{} more methods fail", methods.len() - LINES)));
+    lines.extend(silent_clients(recent));
+    lines
+}
+
+/// Names the clients that are paused or unreachable. Those that hold most memory come first.
+fn silent_clients(recent: &Activity) -> Vec<String> {
+    let connections = recent.clients.iter().map(|client| &client.connection);
+    let mut silent: Vec<_> = connections.filter_map(|it| Some((it.info()?, HeldBytes::of(it)?))).collect();
+    let total = |held: &HeldBytes| held.outgoing + held.incoming.unwrap_or(0);
+    silent.sort_by_key(|(_, held)| Reverse(total(held)));
+    let (named, others) = silent.split_at(silent.len().min(LINES));
+
+    let mut lines = Vec::new();
+    for (info, held) in named {
+        let requests = held.incoming.map(|bytes| format!(" and {} of requests", size(bytes))).unwrap_or_default();
+        lines.push(format!(
+            "the client on {} is silent, and holds {} of responses{requests}",
+            remote(info),
+            size(held.outgoing)
+        ));
+    }
+    if !others.is_empty() {
+        let bytes = others.iter().map(|(_, held)| total(held)).sum();
+        lines.push(format!("{} more connections are silent, and hold {}", others.len(), size(bytes)));
+    }
     lines
 }
 

@@ -30,6 +30,7 @@ export! {
     queue
     rails
     retry
+    shares
     silence
     spare
     unfinished

@@ -385,7 +385,7 @@ impl<F> Connection<F> {
 
     /// The inquiry about a peer that has been silent since the last PING.
     fn inquiry(&self) -> Option<&Inquiry> {
-        self.inquiry.as_ref().filter(|_| self.liveness.as_ref().is_some_and(Liveness::is_asking))
+        self.inquiry.as_ref().filter(|_| self.is_asking())
     }
 
     /// Returns the time between two looks at a silent peer, if it is time for [`Self::on_look`].
@@ -401,6 +401,16 @@ impl<F> Connection<F> {
     /// Returns true if the last [`PROBE`] was answered. The caller then sends the next one.
     pub fn begin_probe(&mut self) -> bool {
         !std::mem::replace(&mut self.is_probing, true)
+    }
+
+    /// Returns true if a PING was sent, and nothing has arrived since.
+    pub fn is_asking(&self) -> bool {
+        self.liveness.as_ref().is_some_and(Liveness::is_asking)
+    }
+
+    /// The frames that wait for earlier ones.
+    pub fn parked(&self) -> impl Iterator<Item = &F> {
+        self.order.parked().flatten()
     }
 
     /// Returns true if the peer is silent beyond the keepalive's deadline, and may stay.

@@ -23,6 +23,7 @@
 //! | `order` | delivery in send order when frames complete out of order |
 //! | `liveness` | whether the peer still answers |
 //! | `lifecycle` | closing without losing what was sent |
+//! | `shares` | what each connection may hold of a UCX worker |
 //! | `retry` | when a channel tries a better transport again |
 //! | `wait`, `idle`, `overtime` | when a waiting thread spins, and when it sleeps |
 //! | `queue` | the queues between threads |
@@ -57,6 +58,7 @@ mod places;
 mod queue;
 mod rails;
 mod retry;
+mod shares;
 mod silence;
 #[allow(unsafe_code, reason = "memory that is used again")]
 mod spare;

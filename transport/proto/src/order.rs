@@ -72,6 +72,11 @@ impl<T> Reorder<T> {
         self.expected
     }
 
+    /// The frames that wait for their turn.
+    pub(crate) fn parked(&self) -> impl Iterator<Item = &T> {
+        self.slots.iter().filter_map(|slot| if let Slot::Parked(value) = slot { Some(value) } else { None })
+    }
+
     /// Whether no frame is waiting for its turn.
     pub fn is_empty(&self) -> bool {
         self.slots.is_empty()

@@ -1,6 +1,9 @@
 //! A look at a connection from outside, for monitoring.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use crate::{
     connection::Sender,
@@ -54,6 +57,26 @@ impl Observer {
     /// Does the same as [`Sender::queued`].
     pub fn queued(&self) -> (usize, u64) {
         self.shared.queued()
+    }
+}
+
+/// The bytes of the frames that wait in this process because a peer is silent.
+#[derive(Debug, Clone, Copy)]
+pub struct HeldBytes {
+    /// Those to the peer.
+    pub outgoing: u64,
+    /// Those from it. They are known only over RDMA.
+    pub incoming: Option<u64>,
+}
+
+impl HeldBytes {
+    /// `None` unless the peer has been silent beyond the keepalive's deadline.
+    pub fn of(Observer { shared }: &Observer) -> Option<Self> {
+        let reads = shared.card_reads.get();
+        shared.is_peer_paused.load(Relaxed).then(|| Self {
+            outgoing: shared.queued().1 + reads.map_or(0, |reads| reads.bytes()),
+            incoming: reads.map(|reads| reads.incoming()),
+        })
     }
 }
 

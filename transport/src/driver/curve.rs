@@ -11,7 +11,7 @@ use crate::{
     config::Lanes,
     driver::{accept::Listening, conn::State, core::Core, current},
     event::poller::Key,
-    link::ucx::workers::ManagedWorker,
+    link::{io::Demand, ucx::workers::ManagedWorker},
     proto::negotiate,
     shared::{
         command::Command,
@@ -48,7 +48,7 @@ pub(crate) fn listen(home: &Arc<dispatcher::Shared>, ask: CmListen) -> Result<Ar
 impl Core {
     /// Makes a UCX listener for another thread. The dispatcher goes on while UCX starts.
     pub(crate) fn listen_cm_when_started(&mut self, ask: Box<CmListen>, reply: ListenReply) {
-        if self.io.worker_for_new(Lanes::All).is_pending() {
+        if self.io.worker_for_new(Lanes::All, Demand::Listener).is_pending() {
             return self.unstarted.push((ask, reply));
         }
         if let Err(mpsc::SendError(Ok(late))) = reply.send(self.listen_cm(*ask)) {
@@ -134,7 +134,7 @@ impl Core {
             }
         };
         let key = self.new_accepted(&shared);
-        self.io.own_endpoint(ep, key);
+        self.io.own_endpoint(ep, key, None);
         if let Some(conn) = self.conns.get_mut(key) {
             if let State::Opening(opening) = &mut conn.state {
                 opening.accept_cm(ep, client);

@@ -299,12 +299,12 @@ impl Core {
                 }
             }
             (&UcxOp::FetchPart { seq, .. }, Ok(())) => {
-                let result = link.on_part_fetched(core, io, seq);
+                let result = link.on_read_ended(io, false).and_then(|()| link.on_part_fetched(core, io, seq));
                 core.wake_reader();
                 self.settle(key, result);
             }
             (_, result) => {
-                let result = result.map_err(|error| conn.end_by_ucx(error));
+                let result = link.on_read_ended(io, true).and(result).map_err(|error| conn.end_by_ucx(error));
                 self.settle(key, result);
             }
         }
@@ -314,7 +314,10 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let (core, io, failed) = (&mut conn.core, &mut self.io, result.is_err());
         let result = match conn.state.link_mut() {
-            Some(Link::Ucx(link)) => link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))),
+            Some(Link::Ucx(link)) => {
+                let next = link.on_read_ended(io, failed);
+                link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))).and(next)
+            }
             Some(Link::Cm(link)) => link.on_fetched(core, io, &op, buf, result),
             _ => return,
         };

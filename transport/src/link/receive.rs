@@ -299,6 +299,11 @@ pub(crate) fn retry_later(core: &mut ConnCore, io: &mut Io) {
     retry_again(core, io, 0);
 }
 
+/// Serves the connection again after the longest pause.
+pub(crate) fn retry_rarely(core: &mut ConnCore, io: &mut Io) {
+    retry_again(core, io, u32::MAX);
+}
+
 /// Serves the connection again after it found no memory `times` times in a row. The pause grows, since thousands may be
 /// waiting.
 fn retry_again(core: &mut ConnCore, io: &mut Io, times: u32) {

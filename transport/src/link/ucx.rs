@@ -7,6 +7,8 @@ mod lists;
 mod outgoing;
 pub(crate) mod pairing;
 mod parts;
+mod reads;
+mod silent;
 mod small;
 mod unprepared;
 pub(crate) mod workers;
@@ -32,9 +34,12 @@ use crate::{
         ucx::incoming::{Headless, Held, Waiting},
         ucx::lists::Lists,
         ucx::parts::Parts,
+        ucx::reads::Reads,
+        ucx::silent::{Sample, Silence},
         ucx::unprepared::{Fetch, Unprepared},
         ucx::workers::{Broken, UcxOp, gone},
     },
+    memory::SetAside,
     outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
@@ -83,6 +88,8 @@ pub(crate) struct Path {
     /// How many bodies are fetched at a time. Over shared memory, more fetches gain nothing, and each needs its own
     /// buffer: together they would no longer fit into the processor's caches.
     max_fetches: u32,
+    /// How many payloads are read at a time. A body may have many.
+    max_reads: u32,
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
     /// True if the peer's RDMA card reads the bodies.
@@ -92,13 +99,14 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    pub(crate) fn new(lanes: &str, rendezvous_from: u64, peer_features: u64) -> Self {
+    pub(crate) fn new(lanes: &str, rendezvous_from: u64, peer_features: u64, worker: Option<&Worker>) -> Self {
         let has = |names: &[&str]| names.iter().any(|name| lanes.contains(name));
         let over_memory = ucx::over_memory(lanes);
-        let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
+        let max_reads = worker.and_then(Worker::max_reads).filter(|_| has(&["rc_"])).unwrap_or(u32::MAX);
+        let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { max_reads };
         let batch = Batch::new(peer_features & proto::batch::FEATURE != 0);
         let has_card = has(&["rc_", "dc_"]) && !over_memory;
-        Self { rendezvous_from, max_fetches, over_memory, has_card, batch, peer_features }
+        Self { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, peer_features }
     }
 
     /// What the connection's handles should know of a card that reads its bodies.
@@ -127,6 +135,10 @@ pub(crate) struct UcxLink {
     pub(crate) lists: Lists,
     parts: Parts,
     unprepared: Unprepared,
+    reads: Reads,
+    /// The bytes of the pool into which bodies are being fetched.
+    fetching_bytes: u64,
+    silence: Silence,
     has_card: bool,
     /// The tokens and lengths of the single bodies that a card has yet to read, oldest first.
     announced: VecDeque<(u64, u64)>,
@@ -154,7 +166,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, over_memory, has_card, batch, peer_features }: Path,
+        Path { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, peer_features }: Path,
     ) -> Self {
         Self {
             ep,
@@ -168,8 +180,11 @@ impl UcxLink {
             batch,
             peer_reads_parts: peer_features & part::FEATURE != 0,
             lists: Lists::new(ep, rendezvous_from, peer_features, has_card),
-            parts: Parts::new(ep),
+            parts: Parts::default(),
             unprepared: Unprepared::default(),
+            reads: Reads::new(max_reads),
+            fetching_bytes: 0,
+            silence: Silence::None,
             has_card,
             announced: VecDeque::new(),
             inflight: 0,
@@ -347,6 +362,22 @@ impl Backend for UcxLink {
         if self.unread { self.read_control(core, io) } else { Ok(()) }
     }
 
+    fn on_time(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        if !self.has_card {
+            return Ok(());
+        }
+
+        let parked: u64 = core.proto.parked().map(Frame::len).sum();
+        let sample = Sample {
+            is_waiting: self.fetches > 0 || core.proto.is_asking(),
+            is_paused: core.proto.is_peer_paused(),
+            progress: self.reads.ended() + core.shared.counters.frames_received.get(),
+            held: self.fetching_bytes + parked + core.untaken().1,
+        };
+        core.shared.card_reads.get().inspect(|reads| reads.set_incoming(sample.held));
+        self.silence.on_sample(&io.shared.pool, &sample, io.now)
+    }
+
     fn ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
         if self.is_busy() {
             // Over UCX, a PING would wait behind large transfers. Over the socket, it shows just as well that the process
@@ -366,6 +397,14 @@ impl Backend for UcxLink {
             self.lists.fail(&end_of(core));
             self.parts.fail(&end_of(core));
             self.unprepared.fail(&end_of(core));
+            self.reads.fail(&end_of(core));
+        }
+        self.silence = Silence::None;
+        if self.has_card && self.reads.running() > 0 {
+            let memory = SetAside::new(&io.shared.pool, self.fetching_bytes);
+            if let Some(engine) = io.engine_of(self.ep) {
+                engine.orphans.insert(core.key, (self.reads.running(), memory));
+            }
         }
         io.poller.remove(&*self.stream);
         io.sources.remove(self.source);

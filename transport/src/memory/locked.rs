@@ -2,8 +2,8 @@
 //!
 //! RDMA devices pin the memory that is registered with them, and the kernel counts it once for each device. UCX does not
 //! survive a refusal where it registers its own buffers: `ucp_worker_create` fills the receive queue of a UD interface in a
-//! loop that ends only when the queue is full, and a send without a buffer is retried without end. So each worker reserves
-//! all that it may need before it is made, and other registrations stay out of these reserves.
+//! loop that ends only when the queue is full, and a send without a buffer is retried without end. So each worker and each
+//! connection reserves all that it may need before it is made, and other registrations stay out of these reserves.
 
 use std::path::Path;
 
@@ -26,8 +26,12 @@ const REMEDY: &str = "raise the limit with ulimit -l unlimited, or with LimitMEM
 /// What memory is locked for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Use {
-    /// The buffers of a UCX worker.
+    /// The buffers of a dispatcher's first UCX worker for a path.
     Worker,
+    /// The shares of connections, and the further workers that they need.
+    Connections,
+    /// The shares of connections that have found no room, and cannot use TCP.
+    Overdraft,
     /// A region of a pool.
     Region,
     /// Memory that the application sends from or receives into.
@@ -46,6 +50,8 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 struct Spent {
     workers: u64,
+    connections: u64,
+    overdraft: u64,
     transfers: u64,
     /// What other libraries had pinned when the last worker was made.
     foreign: u64,
@@ -53,7 +59,17 @@ struct Spent {
 
 impl Spent {
     fn of(&mut self, purpose: Use) -> &mut u64 {
-        if purpose == Use::Worker { &mut self.workers } else { &mut self.transfers }
+        match purpose {
+            Use::Worker => &mut self.workers,
+            Use::Connections => &mut self.connections,
+            Use::Overdraft => &mut self.overdraft,
+            Use::Region | Use::Application | Use::Target => &mut self.transfers,
+        }
+    }
+
+    /// What counts against a charge for `purpose`, apart from transfers. An overdraft never denies a dispatcher its worker.
+    fn fixed(&self, purpose: Use) -> u64 {
+        self.workers + self.connections + self.foreign + if purpose == Use::Worker { 0 } else { self.overdraft }
     }
 }
 
@@ -98,48 +114,59 @@ impl Budget {
         })
     }
 
-    /// Reserves the memory of a worker. `pinned` is what the kernel counts for this process now, see [`pinned`].
-    ///
-    /// # Errors
-    /// The reason and its remedy. A peer may show the text, so it names the process.
-    pub(crate) fn reserve_worker(&'static self, bytes: u64, pinned: u64) -> Result<Charge, String> {
+    /// Notes what the kernel counts for this process now, see [`pinned`].
+    pub(crate) fn note_pinned(&self, pinned: u64) {
         let mut spent = self.spent.lock();
-        spent.foreign = pinned.saturating_sub(spent.workers + spent.transfers);
-        drop(spent);
-        self.charge(Use::Worker, bytes).ok_or_else(|| {
-            let (process, limit, bytes) = (std::process::id(), self.limit >> 20, bytes.div_ceil(1 << 20));
-            format!(
-                "process {process} may lock {limit} MiB of memory, which leaves no room for a ucx worker of {bytes} MiB: {REMEDY}"
-            )
-        })
+        spent.foreign = pinned.saturating_sub(spent.workers + spent.connections + spent.overdraft + spent.transfers);
     }
 
-    /// Returns true if a worker would fit without the memory of transfers.
-    pub(crate) fn could_fit_worker(&self, bytes: u64) -> bool {
-        let spent = self.spent.lock();
-        spent.workers + spent.foreign + bytes <= self.usable()
+    /// Why a reservation has failed, and the remedy. A peer may show the text, so it names the process.
+    pub(crate) fn lack(&self, purpose: Use, bytes: u64) -> String {
+        let what = match purpose {
+            Use::Worker => format!("a ucx worker of {} MiB", bytes.div_ceil(1 << 20)),
+            _ => "another rdma connection".to_owned(),
+        };
+        let (process, limit) = (std::process::id(), self.limit >> 20);
+        format!("process {process} may lock {limit} MiB of memory, which leaves no room for {what}: {REMEDY}")
     }
 
-    /// An eighth is for what can't be planned: queue pairs, and UCX's pools beyond their usual size.
+    /// Returns true if a reservation would fit without the memory of transfers.
+    pub(crate) fn could_fit(&self, purpose: Use, bytes: u64) -> bool {
+        let mut spent = self.spent.lock();
+        spent.fixed(purpose) + bytes <= self.usable() && *spent.of(purpose) + bytes <= self.most(purpose)
+    }
+
+    /// An eighth is for what can't be planned: UCX's pools beyond their usual size.
     fn usable(&self) -> u64 {
         self.limit - self.limit / 8
     }
 
-    /// Takes `bytes` from the budget, if they are left for this purpose.
-    pub(crate) fn charge(&'static self, purpose: Use, bytes: u64) -> Option<Charge> {
+    fn most(&self, purpose: Use) -> u64 {
         let usable = self.usable();
-        let most = match purpose {
-            Use::Worker => usable,
+        match purpose {
+            Use::Worker | Use::Overdraft => usable,
+            // Connections can take TCP instead, so they leave room for transfers and for other dispatchers.
+            Use::Connections => usable / 2,
             // Transfers can copy instead, so they leave room for workers that start later.
             Use::Region => usable / 2,
             // A region serves many transfers, so some room is left for regions.
             Use::Application => usable / 8 * 3,
             // It lasts for one fetch, and must fit next to the regions of a store.
             Use::Target => usable / 4 * 3,
-        };
+        }
+    }
+
+    /// Takes `bytes` even if they are not left. Transfers are then copied until they have made up for it.
+    pub(crate) fn overdraw(&'static self, bytes: u64) -> Charge {
+        self.spent.lock().overdraft += bytes;
+        Charge { budget: self, purpose: Use::Overdraft, bytes }
+    }
+
+    /// Takes `bytes` from the budget, if they are left for this purpose.
+    pub(crate) fn charge(&'static self, purpose: Use, bytes: u64) -> Option<Charge> {
         let mut spent = self.spent.lock();
-        let total = spent.workers + spent.transfers + spent.foreign;
-        if total.saturating_add(bytes) > usable || *spent.of(purpose) + bytes > most {
+        let total = spent.fixed(purpose) + spent.transfers;
+        if total.saturating_add(bytes) > self.usable() || *spent.of(purpose) + bytes > self.most(purpose) {
             return None;
         }
         *spent.of(purpose) += bytes;
@@ -189,20 +216,33 @@ mod tests {
             let taken = [Use::Application, Use::Region, Use::Worker].map(|purpose| take_all(budget, purpose));
             assert_eq!(taken.each_ref().map(Vec::len), [84, 28, 112]);
         }
-        assert!(budget.could_fit_worker(224 * MIB));
+        assert!(budget.could_fit(Use::Worker, 224 * MIB));
         let workers = take_all(budget, Use::Worker);
-        assert!(!budget.could_fit_worker(MIB));
+        assert!(!budget.could_fit(Use::Worker, MIB));
         assert_eq!((workers.len(), take_all(budget, Use::Region).len()), (224, 0));
     }
 
     #[test]
     fn what_other_libraries_have_pinned_counts() {
         let budget = budget(64);
-        let _first = budget.reserve_worker(12 * MIB, 40 * MIB).expect("52 of 56 MiB");
+        let reserve = |pinned| {
+            budget.note_pinned(pinned * MIB);
+            budget.charge(Use::Worker, 12 * MIB)
+        };
+        let _first = reserve(40).expect("52 of 56 MiB");
         assert_eq!(take_all(budget, Use::Region).len(), 4);
-        let text = budget.reserve_worker(12 * MIB, 50 * MIB).expect_err("no room");
+        assert!(reserve(50).is_none());
+        let text = budget.lack(Use::Worker, 12 * MIB);
         assert!(text.contains("may lock 64 MiB") && text.contains("ulimit -l unlimited"), "{text}");
-        budget.reserve_worker(12 * MIB, 10 * MIB).expect("the other library has released its memory");
+        reserve(10).expect("the other library has released its memory");
+    }
+
+    #[test]
+    fn an_overdraft_costs_transfers_their_room_but_no_dispatcher_its_worker() {
+        let budget = budget(256);
+        let (shares, _overdraft) = (take_all(budget, Use::Connections), budget.overdraw(64 * MIB));
+        assert_eq!(shares.len(), 112);
+        assert_eq!([Use::Region, Use::Worker].map(|purpose| take_all(budget, purpose).len()), [48, 112]);
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub struct PoolConfig {
     /// Bytes of received data that may be arriving, or waiting for the application. Data that the application has taken does
     /// not count. Default: 1 GiB. Peers that announce frames without sending them can hold at most half of it; the other half
     /// is for data that has arrived. To keep this promise, set at least four times the largest frame.
+    ///
+    /// Over RDMA, the frames of silent peers leave this quota for a second one of the same size. Their buffers may be a quarter larger.
     pub receive_quota: u64,
     /// Bytes that may be in use for sending. Default: 1 GiB.
     pub send_quota: u64,
@@ -164,6 +166,11 @@ impl Pool {
         if bytes.len() >= LARGE {
             self.0.quota.dequeue(bytes.as_ptr());
         }
+    }
+
+    /// See [`Quota::set_aside`].
+    pub(super) fn set_aside(&self, old: u64, new: u64) -> u64 {
+        self.0.quota.set_aside(old, new)
     }
 
     /// Returns true if unfinished frames hold so much memory that other frames may have to wait.

@@ -89,6 +89,8 @@ pub(super) struct Quota {
     /// The charges of received `Bytes` that the application has not taken yet: first address, end, charge. `Bytes` do not say
     /// who owns them.
     queued: Mutex<BTreeMap<usize, (usize, Charge)>>,
+    /// The bytes that silent peers have [set aside](super::aside).
+    aside: AtomicU64,
     refused: AtomicU64,
     /// How often a frame could not continue because other unfinished frames held the memory.
     crowded: AtomicU64,
@@ -107,13 +109,30 @@ impl Quota {
         self.limit[purpose as usize]
     }
 
+    /// The most bytes that may be in use now. The buffers of silent peers are up to a quarter larger than their frames.
+    fn ceiling(&self, purpose: Purpose) -> u64 {
+        let aside = if purpose == Purpose::Receive { self.aside.load(Relaxed) } else { 0 };
+        self.limit(purpose).saturating_add(aside + aside / 4)
+    }
+
+    /// Replaces `old` bytes of a silent peer by as many of the `new` ones as fit into their bound. Returns that number.
+    pub(super) fn set_aside(&self, old: u64, new: u64) -> u64 {
+        let mut granted = 0;
+        let _ = self.aside.fetch_update(Relaxed, Relaxed, |all| {
+            granted = new.min(self.limit(Purpose::Receive) - (all - old));
+            Some(all - old + granted)
+        });
+        granted
+    }
+
     pub(super) fn stats(&self) -> PoolStats {
         let [receive_in_use, send_in_use] = self.in_use.each_ref().map(|bytes| bytes.load(Relaxed));
         PoolStats { receive_in_use, send_in_use, refused: self.refused.load(Relaxed) }
     }
 
     pub(super) fn charge(&self, bytes: u64, purpose: Purpose) -> Option<Charge> {
-        let add = |in_use: u64| in_use.checked_add(bytes).filter(|sum| *sum <= self.limit(purpose));
+        let fits = |sum: &u64| bytes <= self.limit(purpose) && *sum <= self.ceiling(purpose);
+        let add = |in_use: u64| in_use.checked_add(bytes).filter(fits);
         self.in_use[purpose as usize].fetch_update(Relaxed, Relaxed, add).ok()?;
         if purpose == Purpose::Receive && (1..=bytes).contains(&self.wanted.load(Relaxed)) {
             self.wanted.store(0, Relaxed);
@@ -194,7 +213,7 @@ impl Quota {
     pub(super) fn is_exhausted(&self, bytes: u64, now: Instant) -> bool {
         // Unfinished frames end by themselves, or by their timeout.
         let complete = self.stats().receive_in_use.saturating_sub(self.all_arriving());
-        if complete.saturating_add(bytes) <= self.limit(Purpose::Receive) {
+        if complete.saturating_add(bytes) <= self.ceiling(Purpose::Receive) {
             return false;
         }
         let mut shortage = self.shortage.lock();

@@ -49,7 +49,7 @@ pub(super) fn connect(cx: &mut Cx<'_>, info: &UcxInfo, number: Option<u16>) -> R
     let engine = cx.setup.engine.and_then(|id| cx.io.engine(id)).ok_or_else(gone)?;
     let address = usable_address(engine.worker.address(), &info.worker_address, &info.settings);
     let ep = engine.pairing.dial(&mut engine.worker, &address, number)?;
-    cx.io.own_endpoint(ep, cx.core.key);
+    cx.io.own_endpoint(ep, cx.core.key, cx.setup.share.take());
     Ok(ep)
 }
 
@@ -65,7 +65,7 @@ pub(super) fn connect_back(
         let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
         let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
         let (ep, number) = made.map_err(|error| unusable(&error))?;
-        io.own_endpoint(ep, key);
+        io.own_endpoint(ep, key, cx.setup.share.take());
         Ok((ep, number))
     })
 }

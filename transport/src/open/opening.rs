@@ -23,7 +23,10 @@ use crate::{
     Address, Error, FallbackReason, Result,
     config::Lanes,
     event::poller::Key,
-    link::{core::ConnCore, io::Io},
+    link::{
+        core::ConnCore,
+        io::{Demand, Io},
+    },
     proto::{
         curve::Command,
         header::Kind,
@@ -125,6 +128,8 @@ impl Opening {
             origin: None,
             deadline,
             engine: None,
+            share: None,
+            peer_insists: false,
             least_endpoint: None,
             fallback: None,
             route: Route::default(),
@@ -188,12 +193,12 @@ impl Opening {
     /// Dials the next address through UCX.
     fn dial_cm(&mut self, core: &ConnCore, io: &mut Io) -> Result<Step> {
         self.state = State::StartingCm;
-        let Poll::Ready(worker) = io.worker_for_new(Lanes::All) else { return Ok(Step::Wait) };
+        let Poll::Ready(worker) = io.worker_for_new(Lanes::All, Demand::Required) else { return Ok(Step::Wait) };
         let worker = worker.map_err(|reason| negotiate::no_ucx(&reason))?;
         let address = self.dialler.more.pop_front().ok_or_else(dial::no_further_address)?;
         let said = worker.connect_cm(address).and_then(|ep| {
             let cm = Cm { ep, peer: Some(address) };
-            io.own_endpoint(ep, core.key);
+            io.own_endpoint(ep, core.key, None);
             self.state = State::Cm(cm);
             cm.greet(io, Command::Hello)
         });

@@ -1,14 +1,20 @@
 //! What an opening keeps from one socket and one stage to the next.
 
-use std::time::Instant;
+use std::{
+    task::{Poll, ready},
+    time::Instant,
+};
 
 use crate::{
     Address, Error, FallbackReason,
-    link::{core::ConnCore, io::Io},
-    proto::{hello::OpeningId, negotiate::Policy},
+    link::{
+        core::ConnCore,
+        io::{Demand, Io},
+    },
+    proto::{hello::OpeningId, negotiate::Policy, shares::Share},
     retry::Route,
     shared::info::TcpAddresses,
-    ucx::WorkerId,
+    ucx::{Scope, Worker, WorkerId},
 };
 
 /// The token of operations whose completion nobody waits for.
@@ -32,6 +38,10 @@ pub(super) struct Setup {
     pub(super) deadline: Instant,
     /// The UCX worker whose address the peer knows.
     pub(super) engine: Option<WorkerId>,
+    /// Its share of the worker that it has chosen, until it has an endpoint. Otherwise many handshakes would choose the last place.
+    pub(super) share: Option<Share>,
+    /// The client takes nothing but UCX.
+    pub(super) peer_insists: bool,
     /// The lowest endpoint number to ask the accepting side for. Set if its last choice was already in use here.
     pub(super) least_endpoint: Option<u16>,
     /// Why the connection uses TCP, if trying something else has shown that.
@@ -61,6 +71,20 @@ impl Setup {
 impl Cx<'_> {
     pub(super) fn dials(&self) -> bool {
         self.setup.role == Role::Dial
+    }
+
+    /// Returns true if one of the sides cannot fall back to TCP.
+    pub(super) fn needs_ucx(&self) -> bool {
+        self.setup.policy == Policy::UcxRequired || self.setup.peer_insists
+    }
+
+    /// Chooses the worker for this connection, and books a share of it.
+    pub(super) fn book_worker(&mut self, scope: Scope) -> Poll<Result<&mut Worker, FallbackReason>> {
+        let demand = if self.needs_ucx() { Demand::Required } else { Demand::Optional };
+        self.setup.share = None;
+        let worker = ready!(self.io.worker_for_new(scope, demand))?;
+        self.setup.share = worker.book();
+        Poll::Ready(Ok(worker))
     }
 
     /// Resumes the handshake of a client that was parked and has now sent something.

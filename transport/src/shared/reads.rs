@@ -11,11 +11,19 @@ pub struct CardReads {
     rendezvous_from: u64,
     bytes: AtomicU64,
     is_awaited: AtomicBool,
+    /// For monitoring: the bytes of the peer's own frames that were in our memory when the connection's timer last fired.
+    incoming: AtomicU64,
 }
 
 impl CardReads {
     pub(crate) fn new(gbit: u16, rendezvous_from: u64) -> Self {
-        Self { gbit, rendezvous_from, bytes: AtomicU64::new(0), is_awaited: AtomicBool::new(false) }
+        Self {
+            gbit,
+            rendezvous_from,
+            bytes: AtomicU64::new(0),
+            is_awaited: AtomicBool::new(false),
+            incoming: AtomicU64::new(0),
+        }
     }
 
     /// The rate of the local port, Gb/s. It is 0 if the port does not say.
@@ -49,6 +57,14 @@ impl CardReads {
             _ => false,
         };
         is_registered && frame.head.len() < memory::LARGE
+    }
+
+    pub(crate) fn incoming(&self) -> u64 {
+        self.incoming.load(Relaxed)
+    }
+
+    pub(crate) fn set_incoming(&self, bytes: u64) {
+        self.incoming.store(bytes, Relaxed);
     }
 
     pub(crate) fn on_announced(&self, len: u64) {

@@ -18,7 +18,11 @@ use once_cell::race::OnceBox;
 use rustix::process::{Resource, getrlimit};
 
 use super::{conf, lanes, ports::States, queues::QueueSize};
-use crate::{config::Lanes, memory::locked::Budget};
+use crate::{
+    config::Lanes,
+    memory::locked::Budget,
+    proto::shares::{Buffers, Lengths, Resources},
+};
 
 /// What a worker pins on each port, bytes, with UCX's own queues and with small ones.
 const USUAL_WORKER: u64 = 100 << 20;
@@ -34,6 +38,11 @@ const PORT_DESCRIPTORS: u64 = 7;
 
 /// The most dispatchers that the channels of a process have by default.
 const CHANNEL_DISPATCHERS: u64 = 4;
+
+/// The longest completion queue. Soft-RoCE allows no more. Each entry takes 128 bytes, of which half are pinned.
+const COMPLETIONS: u64 = 32_767;
+/// The same on NVIDIA's cards, if workers are large anyway.
+const MLX5_COMPLETIONS: u64 = 65_535;
 
 /// The resources of a process. `u64::MAX` stands for no limit.
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +62,8 @@ impl Capacity {
         Self {
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
             memory: memory_limit(root).unwrap_or(u64::MAX),
-            locked: Budget::of_process().map_or(u64::MAX, |budget| budget.limit() / pins_per_device(root, &settings)),
+            locked: Budget::of_process()
+                .map_or(u64::MAX, |budget| budget.limit() / pins_per_device(root, &settings, None)),
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
             has_own_queues: settings.keys().any(|name| name.contains("_RX_QUEUE_LEN") || name.contains("_BUFS")),
         }
@@ -61,11 +71,27 @@ impl Capacity {
 
     /// Queues keep UCX's sizes only if a worker fits for each core and for each dispatcher of channels.
     pub(super) fn queue_size(self, ports: u64) -> QueueSize {
-        let workers = self.cores + self.cores.min(CHANNEL_DISPATCHERS);
+        let workers = self.dispatchers();
         if self.locked < ports * ROOMY || self.memory_for_workers() < workers * ports * USUAL_WORKER {
             return QueueSize::Small;
         }
         QueueSize::Usual
+    }
+
+    fn dispatchers(self) -> u64 {
+        self.cores + self.cores.min(CHANNEL_DISPATCHERS)
+    }
+
+    /// The lengths of RC's send queues for a worker with so many `ports`, of those that are `usable`.
+    pub(super) fn send_queues(self, root: &Path, usable: u64, ports: u64, buffers: Buffers) -> Lengths {
+        let is_large = self.queue_size(usable) == QueueSize::Usual && lanes::has_only_mlx5(root);
+        Lengths::choose(Resources {
+            locked: (self.locked != u64::MAX).then(|| self.locked / ports),
+            dispatchers: self.dispatchers().min(self.locked / 2 / (ports * SMALL_WORKER)),
+            completions: if is_large { MLX5_COMPLETIONS } else { COMPLETIONS },
+            pairs: queue_pairs(&conf::current()),
+            buffers,
+        })
     }
 
     fn memory_for_workers(self) -> u64 {
@@ -88,16 +114,24 @@ impl Capacity {
     }
 }
 
+/// The most queue pairs that a connection has on one port. A fast or bonded port has one for each rail, and a bond up to eight members.
+pub(super) fn queue_pairs(settings: &conf::Written) -> u64 {
+    conf::rails(settings).min(8).into()
+}
+
 /// How often a device pins the memory that is registered with it. With relaxed ordering, which UCX prefers for NVIDIA's cards on
-/// AMD's processors, it registers everything a second time with strict ordering.
-pub(super) fn pins_per_device(root: &Path, settings: &conf::Written) -> u64 {
+/// AMD's processors, it registers everything a second time with strict ordering. UCX 1.21 alone also prefers it on Intel's Emerald Rapids.
+pub(super) fn pins_per_device(root: &Path, settings: &conf::Written, version: Option<(u32, u32, u32)>) -> u64 {
     if !lanes::has_mlx5(root) {
         return 1;
     }
 
     let setting = conf::of_verbs(settings, "PCI_RELAXED_ORDERING").unwrap_or("auto").to_ascii_lowercase();
     let is_relaxed = match setting.as_str() {
-        "auto" => std::fs::read_to_string(root.join("proc/cpuinfo")).is_ok_and(|text| text.contains("AuthenticAMD")),
+        "auto" => std::fs::read_to_string(root.join("proc/cpuinfo")).is_ok_and(|text| {
+            let is_emerald_rapids = text.contains("GenuineIntel") && text.contains("model\t\t: 207\n");
+            text.contains("AuthenticAMD") || (is_emerald_rapids && matches!(version, Some((1, 21, _))))
+        }),
         "n" | "no" | "off" | "0" => false,
         _ => true,
     };
@@ -234,11 +268,16 @@ mod tests {
             (0, "AuthenticAMD", "auto", 1),
             (1, "GenuineIntel", "auto", 1),
             (1, "GenuineIntel", "on", 2),
+            (1, "GenuineIntel\nmodel\t\t: 207\n", "auto", 2),
         ] {
             let machine = Machine::mlx5(cards);
             machine.write("proc/cpuinfo", &format!("vendor_id\t: {vendor}"));
             let settings = [("UCX_IB_PCI_RELAXED_ORDERING".into(), setting.into())].into();
-            assert_eq!(pins_per_device(machine.root(), &settings), expected, "{cards} {vendor} {setting}");
+            assert_eq!(
+                pins_per_device(machine.root(), &settings, Some((1, 21, 0))),
+                expected,
+                "{cards} {vendor} {setting}"
+            );
         }
     }
 

@@ -13,7 +13,7 @@ use std::{
 use ucx_sys::{self as sys, Ucx, ucp_context_h};
 
 use super::{
-    capacity::{Capacity, pins_per_device},
+    capacity::{Capacity, pins_per_device, queue_pairs},
     conf::{self, OwnFile},
     copying,
     gids::{self, PortAddress},
@@ -87,6 +87,31 @@ impl Scope {
             settings.push(("IB_ROCE_REACHABILITY_MODE", "all".into()));
         }
         settings
+    }
+
+    /// The sizes of the queues. `tls` has the transports that UCX may use, and so many ports are `usable`.
+    fn queues(&self, root: &Path, written: &conf::Written, tls: &str, usable: Option<u64>) -> Queues {
+        let has_mlx5 = lanes::has_mlx5(root);
+        let Some(usable) = usable else { return Queues::new(written, tls, None, has_mlx5) };
+
+        let capacity = Capacity::of_process();
+        let mut queues = Queues::new(written, tls, Some(capacity.queue_size(usable)), has_mlx5);
+        if lanes::allows(tls, "rc") {
+            let ports = if self.ports().is_empty() { usable } else { self.ports().len() as u64 };
+            queues.divide(written, capacity.send_queues(root, usable, ports, queues.rc_buffers()), has_mlx5);
+        }
+        queues
+    }
+
+    /// If an endpoint has a lane besides RC, UCX makes an indirect key at a registration's first send. It takes no lock for that, so two
+    /// dispatchers corrupt each other's keys. With RDMA only, that lane is the keepalive's. Otherwise it takes DEVX to make such keys.
+    fn without_indirect_keys(&self, ucx: &Ucx, root: &Path, written: &conf::Written) -> Option<(&'static str, String)> {
+        match self.lanes() {
+            _ if !lanes::has_mlx5(root) => None,
+            Lanes::Rdma => Some(("KEEPALIVE_INTERVAL", "inf".into())),
+            Lanes::All if conf::of_verbs(written, "MLX5_DEVX").is_some() => None,
+            Lanes::All => Some((if ucx.at_least(1, 17) { "IB_MLX5_DEVX" } else { "MLX5_DEVX" }, "no".into())),
+        }
     }
 
     /// The index of the GID, if UCX would pass over one of the scope's ports without it.
@@ -263,8 +288,8 @@ impl Context {
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
             return Err(FallbackReason::NoDevice(text.into()));
         }
-        let size = port_count.map(|ports| Capacity::of_process().queue_size(ports));
-        let queues = Queues::new(&chosen, allowed, size, lanes::has_mlx5(root));
+        let queues = scope.queues(root, &chosen, allowed, port_count);
+        of_scope.extend(port_count.and_then(|_| scope.without_indirect_keys(ucx, root, &chosen)));
 
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
         let changes = defaults.iter().filter_map(|(name, value)| Some((name.strip_prefix("UCX_")?, value.as_str())));
@@ -284,13 +309,15 @@ impl Context {
         scope.check(|port| resources.iter().any(|resource| resource.device == port))?;
 
         // If UCX does not print the settings of its transports, the written ones must do.
-        let mut used = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty()).unwrap_or_else(|| chosen.clone());
+        let printed = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty());
+        let pins = pins_per_device(root, printed.as_ref().unwrap_or(&conf::current()), Some(ucx.version()));
+        let mut used = printed.unwrap_or_else(|| chosen.clone());
         settings::modify(&mut used, &defaults);
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
         let copying = copying::datatype(ucx).map_err(no_library)?;
-        let needs = needs(ucx, root, &resources, &queues, &chosen);
+        let needs = needs(ucx, root, &resources, &queues, pins, queue_pairs(&used));
         let handles = Handles::new(ucx, Mapper::new(ucx, handle, copying), needs);
 
         let devices = resources.iter().map(|resource| resource.device.clone());
@@ -477,14 +504,9 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
     Ok((Unused { ucx, handle }, of_ucp))
 }
 
-/// What memory must be registered for. `None` if no resource is on an RDMA device.
-fn needs(
-    ucx: &Ucx,
-    root: &Path,
-    resources: &[UcxResource],
-    queues: &Queues,
-    settings: &conf::Written,
-) -> Option<Needs> {
+/// What memory must be registered for. `None` if no resource is on an RDMA device. Memory is pinned `each` times by a device,
+/// and a connection has up to so many queue `pairs`.
+fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, each: u64, pairs: u64) -> Option<Needs> {
     let device = |resource: &UcxResource| {
         let (name, _port) = resource.device.split_once(':')?;
         Some(root.join("sys/class/infiniband").join(name)).filter(|path| path.exists())
@@ -492,12 +514,12 @@ fn needs(
     let devices = resources.iter().filter_map(device).collect::<BTreeSet<_>>().len() as u64;
     let on_devices = resources.iter().filter(|resource| device(resource).is_some());
     let gbit = on_devices.clone().map(|resource| gids::gbit_of(root, &resource.device)).min().unwrap_or(0);
-    let worker_size = queues.worker_size(on_devices.map(|resource| (&*resource.transport, &*resource.device)));
+    let interfaces = on_devices.map(|resource| (&*resource.transport, &*resource.device));
 
-    let each = pins_per_device(root, settings);
     (devices > 0).then(|| Needs {
         pins: devices * each,
-        worker_size: worker_size * each,
+        worker_size: queues.worker_size(interfaces.clone()) * each,
+        costs: queues.costs(interfaces, each, pairs),
         for_eager: !queues.copy_eager_messages(),
         pins_targets: !ucx.at_least(1, 14),
         gbit,

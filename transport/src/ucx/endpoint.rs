@@ -39,7 +39,10 @@ use super::{
     status,
     worker::{AM_ID, Core, Worker},
 };
-use crate::error::{Error, ErrorKind};
+use crate::{
+    error::{Error, ErrorKind},
+    proto::shares::Share,
+};
 
 /// How many flushes that had something to do a close waits for. Each of them covers everything that was sent before it,
 /// so only messages that UCX sends by itself can follow.
@@ -71,6 +74,8 @@ pub(super) struct Slot {
     introduced: Cell<bool>,
     /// Whether that message was sent by the close.
     introduced_late: Cell<bool>,
+    /// An endpoint that no connection uses has none, and sends nothing.
+    share: Cell<Option<Share>>,
 }
 
 impl Slot {
@@ -156,6 +161,7 @@ impl Table {
                 reply: Cell::new(false),
                 introduced: Cell::new(false),
                 introduced_late: Cell::new(false),
+                share: Cell::new(None),
             };
             let slot = NonNull::from(Box::leak(Box::new(slot)));
             self.slots.push(slot);
@@ -262,6 +268,13 @@ impl Worker {
         }
         self.settle(place);
         Ok(slot.id())
+    }
+
+    /// Lets an endpoint keep the share of its connection.
+    pub(crate) fn assign(&self, id: EndpointId, share: Option<Share>) {
+        if let Some(slot) = self.core().endpoints.borrow().slot(id) {
+            slot.share.set(share);
+        }
     }
 
     /// Sends a first message that has only a header. It makes each side's endpoint known to the other.
@@ -400,8 +413,19 @@ impl Worker {
     fn close_now(&mut self, place: NonNull<Slot>) {
         let core = self.core();
         // SAFETY: slots live as long as the core.
-        let ep = unsafe { place.as_ref() }.ep.replace(ptr::null_mut());
+        let slot = unsafe { place.as_ref() };
+        let ep = slot.ep.replace(ptr::null_mut());
         core.endpoints.borrow_mut().free.push(place);
+
+        match slot.share.take().filter(|_| !slot.failed.get() && self.lanes(ep).contains("rc_")) {
+            // SAFETY: the slot held a live endpoint.
+            Some(share) => unsafe { self.close_with_share(ep, share, || self.close_by_force(ep)) },
+            None => self.close_by_force(ep),
+        }
+    }
+
+    fn close_by_force(&self, ep: ucp_ep_h) {
+        let core = self.core();
         // SAFETY: as in `create`.
         let mut param: sys::ucp_request_param_t = unsafe { mem::zeroed() };
         param.op_attr_mask = sys::UCP_OP_ATTR_FIELD_FLAGS;

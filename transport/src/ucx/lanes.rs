@@ -55,6 +55,11 @@ pub(super) fn has_mlx5(root: &Path) -> bool {
     devices(root).iter().any(|device| has_driver(device, "mlx5_core"))
 }
 
+/// Returns true if the machine has no other adapters.
+pub(super) fn has_only_mlx5(root: &Path) -> bool {
+    devices(root).iter().all(|device| has_driver(device, "mlx5_core"))
+}
+
 /// The value of `UCX_TLS` for a context with RDMA only, derived from the user's value. `root` is the root of the file
 /// system.
 ///

@@ -85,6 +85,18 @@ unsafe impl Send for Mapping {}
 unsafe impl Sync for Mapping {}
 
 impl Mapping {
+    /// Call this before dispatchers share the mapping. On NVIDIA's cards, UCX may make a second key when it first packs one, and
+    /// takes no lock for that.
+    pub(super) fn make_keys(&self) {
+        let (ucx, mut packed, mut len) = (self.mapper.ucx, ptr::null_mut(), 0);
+        // SAFETY: a live mapping of this context, and places to write to. The buffer is released once.
+        unsafe {
+            if ucx.ucp_rkey_pack(self.mapper.context, self.memh, &mut packed, &mut len) == sys::ucs_status_t::UCS_OK {
+                ucx.ucp_rkey_buffer_release(packed);
+            }
+        }
+    }
+
     pub(super) fn is_of(&self, mapper: &Mapper) -> bool {
         ptr::eq(self.mapper, mapper)
     }

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{conf::memory_size, lanes::allows};
+use crate::proto::shares::{Buffers, Costs, Lengths};
 
 /// When this many descriptors are lent out, further payloads are copied, whatever their length. An application that
 /// keeps messages for long must not use up UCX's receive memory (2 MiB at 8 KiB each).
@@ -26,6 +27,18 @@ const OTHER: u64 = 1 << 20;
 
 /// UCX rounds a pool's chunk up to huge pages, unless that would double its size.
 const HUGE_PAGE: u64 = 2 << 20;
+
+/// What a completion pins, bytes, and how many of them [`OTHER`] covers.
+const COMPLETION: u64 = 64;
+const USUAL_COMPLETIONS: u64 = 4096;
+
+/// What a send takes of its queue pair's ring, bytes: four blocks with `rc_mlx5`.
+const RING_ENTRY: u64 = 256;
+
+const RC: [&str; 2] = ["rc_verbs", "rc_mlx5"];
+
+/// The settings that size RC's send queues.
+const SEND_QUEUES: [&str; 4] = ["TX_CQ_LEN", "TX_QUEUE_LEN", "TX_MAX_BB", "TX_MAX_BUFS"];
 
 /// A setting: the transports that it is for, its name, and its value.
 type Setting = (&'static str, &'static str, &'static str);
@@ -63,7 +76,9 @@ pub(super) enum QueueSize {
 #[derive(Debug)]
 pub(super) struct Queues {
     settings: BTreeMap<String, String>,
-    ours: Vec<(String, &'static str)>,
+    ours: Vec<(String, String)>,
+    /// The lengths of RC's send queues, if they are divided into shares.
+    lengths: Option<Lengths>,
 }
 
 impl Queues {
@@ -94,12 +109,52 @@ impl Queues {
 
         let mut settings = user.clone();
         settings.extend(ours.iter().map(|(name, value)| (format!("UCX_{name}"), (*value).to_owned())));
-        Self { settings, ours }
+        let ours = ours.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
+        Self { settings, ours, lengths: None }
+    }
+
+    /// Sizes RC's send queues for [shares](crate::proto::shares), unless the user has sized them.
+    pub(super) fn divide(&mut self, user: &BTreeMap<String, String>, lengths: Lengths, has_mlx5: bool) {
+        let is_size = |name: &str| SEND_QUEUES.iter().any(|size| name.ends_with(size));
+        if user.keys().any(|name| is_size(name) && !name.starts_with("UCX_UD_") && !name.starts_with("UCX_TCP_")) {
+            return;
+        }
+
+        // The completions bound the buffers from here on. The worker still reserves as many as `settings` has.
+        self.ours.retain(|(name, _)| !is_size(name));
+        // Without room for the bytes of a short read, a completion has 64 bytes instead of 128.
+        let all = [("RC_TX_QUEUE_LEN", lengths.sends), ("RC_TX_CQ_LEN", lengths.completions), ("RC_TX_INLINE_RESP", 0)];
+        let all = all.into_iter().chain(has_mlx5.then_some(("RC_TX_MAX_BB", lengths.sends)));
+        self.ours.extend(all.map(|(name, value)| (name.to_owned(), value.to_string())));
+        self.lengths = Some(lengths);
+    }
+
+    /// What connections with so many queue `pairs` cost, if `resources` have RC. Those are as for [`worker_size`](Self::worker_size),
+    /// and a device pins memory `pins` times.
+    pub(super) fn costs<'a>(
+        &self,
+        resources: impl Iterator<Item = (&'a str, &'a str)>,
+        pins: u64,
+        pairs: u64,
+    ) -> Option<Costs> {
+        let ports: BTreeSet<_> = resources.filter(|(name, _)| family(name) == "rc").map(|(_, port)| port).collect();
+        let of_user = || RC.iter().filter_map(|transport| self.number(transport, "TX_QUEUE_LEN")).max().unwrap_or(256);
+        let ring = self.lengths.map_or_else(of_user, |lengths| lengths.sends).next_power_of_two()
+            * RING_ENTRY
+            * ports.len() as u64;
+
+        let copies = ports.len() as u64 * pins;
+        (copies > 0).then(|| Costs { lengths: self.lengths, pairs, ring, buffers: self.rc_buffers(), copies })
+    }
+
+    pub(super) fn rc_buffers(&self) -> Buffers {
+        let [verbs, mlx5] = RC.map(|transport| self.send_buffers(transport));
+        std::cmp::max_by_key(verbs, mlx5, |buffers| buffers.chunk_bytes / buffers.chunk)
     }
 
     /// The names and values to give to `ucp_config_modify`.
     pub(super) fn ours(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.ours.iter().map(|(name, value)| (name.as_str(), *value))
+        self.ours.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// Returns true if UCX copies all eager messages, and so never registers their memory.
@@ -110,30 +165,46 @@ impl Queues {
     /// The bytes that a worker pins under load. `resources` are the context's transports with their RDMA ports.
     pub(super) fn worker_size<'a>(&self, resources: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
         // Of `rc_verbs` and `rc_mlx5`, endpoints use only one. Both kinds of UD fill their queues even without endpoints.
-        let mut families = BTreeMap::new();
+        let (mut families, mut completions) = (BTreeMap::new(), 0);
         for (transport, port) in resources {
+            if let (Some(lengths), "rc") = (self.lengths, family(transport)) {
+                completions += (lengths.completions + 1).next_power_of_two().saturating_sub(USUAL_COMPLETIONS);
+            }
             let group = if family(transport) == "rc" { "rc" } else { transport };
             let size: &mut u64 = families.entry((port, group)).or_default();
             *size = self.interface_size(transport).max(*size);
         }
         let ports = families.keys().map(|(port, _)| port).collect::<BTreeSet<_>>().len() as u64;
-        families.values().sum::<u64>() + ports * OTHER
+        families.values().sum::<u64>() + ports * OTHER + completions * COMPLETION
     }
 
     fn interface_size(&self, transport: &str) -> u64 {
-        let is_datagram = family(transport) == "ud";
-        // UCX has 32 bits for these. Zero and -1 leave the choice to it.
-        let get = |name| self.value(transport, name).and_then(memory_size).filter(|n| (1..1 << 31).contains(n));
-        let segment = get("SEG_SIZE").unwrap_or(8256);
-        let buffer = DESCRIPTOR + if is_datagram { segment.min(4096) } else { segment };
-        let pool = |buffers: u64, grow: u64| {
-            let chunk = grow * buffer;
-            buffers.div_ceil(grow) * if chunk > HUGE_PAGE / 2 { chunk.next_multiple_of(HUGE_PAGE) } else { chunk }
-        };
-        let queue = get("RX_QUEUE_LEN").unwrap_or(4096);
-        let grow = get("RX_BUFS_GROW").unwrap_or(if queue < 1024 { 1024 } else { queue + queue / 10 });
-        let sends = get("TX_MAX_BUFS").unwrap_or(if is_datagram { 256 } else { 1024 });
-        pool(queue + LENT_MAX as u64 + IN_TRANSIT, grow) + pool(sends, get("TX_BUFS_GROW").unwrap_or(1024))
+        let queue = self.number(transport, "RX_QUEUE_LEN").unwrap_or(4096);
+        let grow =
+            self.number(transport, "RX_BUFS_GROW").unwrap_or(if queue < 1024 { 1024 } else { queue + queue / 10 });
+        let receiving = (queue + LENT_MAX as u64 + IN_TRANSIT).div_ceil(grow) * self.chunk_bytes(transport, grow);
+
+        let Buffers { included, chunk, chunk_bytes } = self.send_buffers(transport);
+        receiving + included.div_ceil(chunk) * chunk_bytes
+    }
+
+    fn send_buffers(&self, transport: &str) -> Buffers {
+        let included =
+            self.number(transport, "TX_MAX_BUFS").unwrap_or(if family(transport) == "ud" { 256 } else { 1024 });
+        let chunk = self.number(transport, "TX_BUFS_GROW").unwrap_or(1024);
+        Buffers { included, chunk, chunk_bytes: self.chunk_bytes(transport, chunk) }
+    }
+
+    /// What a pool takes when it grows by so many buffers.
+    fn chunk_bytes(&self, transport: &str, buffers: u64) -> u64 {
+        let segment = self.number(transport, "SEG_SIZE").unwrap_or(8256);
+        let bytes = buffers * (DESCRIPTOR + if family(transport) == "ud" { segment.min(4096) } else { segment });
+        if bytes > HUGE_PAGE / 2 { bytes.next_multiple_of(HUGE_PAGE) } else { bytes }
+    }
+
+    /// UCX has 32 bits for its sizes. Zero and -1 leave the choice to it.
+    fn number(&self, transport: &str, name: &str) -> Option<u64> {
+        self.value(transport, name).and_then(memory_size).filter(|n| (1..1 << 31).contains(n))
     }
 
     /// The value for a transport. The most specific name wins.

@@ -19,6 +19,7 @@ use crate::{
         fork,
         locked::{self, Budget, Charge, Use},
     },
+    proto::shares::Costs,
 };
 
 /// How long the application's memory is copied after a device has refused a registration. UCX logs errors for each attempt.
@@ -35,6 +36,8 @@ pub(super) struct Needs {
     pub(super) pins: u64,
     /// The bytes that a worker pins.
     pub(super) worker_size: u64,
+    /// What its connections add. `None` without RC.
+    pub(super) costs: Option<Costs>,
     /// True if UCX may register the payload of an eager message.
     pub(super) for_eager: bool,
     /// True if UCX registers the target of each fetch, although it gets our registration. Versions before 1.14 do.
@@ -89,14 +92,29 @@ impl Registry {
     ///
     /// # Errors
     /// [`ErrorKind::Limit`] if the budget has no room for it.
-    pub(super) fn reserve_worker(&self) -> Result<Option<Charge>, Error> {
+    pub(super) fn reserve_worker(&self, purpose: Use) -> Result<Option<Charge>, Error> {
+        self.budget.inspect(|budget| budget.note_pinned(locked::pinned()));
+        self.reserve(purpose, self.needs.worker_size)
+    }
+
+    /// Does the same for the share of a connection.
+    pub(super) fn reserve_share(&self, bytes: u64) -> Result<Option<Charge>, Error> {
+        self.reserve(Use::Connections, bytes)
+    }
+
+    /// Does the same for a connection that overbooks its worker. This cannot fail.
+    pub(super) fn overdraw(&self, bytes: u64) -> Option<Charge> {
+        self.reserve(Use::Overdraft, bytes).unwrap_or_else(|_| Some(self.budget?.overdraw(bytes)))
+    }
+
+    fn reserve(&self, purpose: Use, bytes: u64) -> Result<Option<Charge>, Error> {
         let Some(budget) = self.budget else { return Ok(None) };
-        let bytes = self.needs.worker_size;
         let mut claim = memory::Claim::default();
         loop {
-            match budget.reserve_worker(bytes, locked::pinned()) {
-                Err(_) if budget.could_fit_worker(bytes) && claim.unpin_oldest() => {}
-                charge => return charge.map(Some).map_err(|text| Error::new(ErrorKind::Limit, text)),
+            match budget.charge(purpose, bytes) {
+                None if budget.could_fit(purpose, bytes) && claim.unpin_oldest() => {}
+                None => return Err(Error::new(ErrorKind::Limit, budget.lack(purpose, bytes))),
+                charge => return Ok(charge),
             }
         }
     }
@@ -245,6 +263,9 @@ impl Registry {
 
     fn map(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Mapping> {
         let mapping = self.map_uncounted(memory, purpose)?;
+        if purpose == Use::Region {
+            mapping.make_keys();
+        }
 
         let counters = memory::counters();
         let counter = if purpose == Use::Region { &counters.registrations } else { &counters.single_registrations };
@@ -314,7 +335,7 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs = Needs { pins: 2, worker_size: 0, for_eager: true, pins_targets: true, gbit: 0 };
+        let needs = Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true, gbit: 0 };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))

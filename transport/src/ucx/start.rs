@@ -12,7 +12,17 @@ use super::{
     context::{Context, Scope},
     worker::Worker,
 };
-use crate::error::FallbackReason;
+use crate::{error::FallbackReason, memory::locked::Use};
+
+/// Why a dispatcher needs a worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    First,
+    /// It has one for other chosen ports.
+    OtherPorts,
+    /// Those that it has for these ports have no share left.
+    MoreConnections,
+}
 
 /// A worker that nobody has used yet.
 struct Fresh(Worker);
@@ -27,19 +37,18 @@ pub(crate) struct Start(Receiver<Result<Fresh, FallbackReason>>);
 impl Start {
     /// Begins to make a worker for the ports that are up, and calls `done` when there is a result. It fails if that
     /// worker would be in the context `instead_of`. The thread inherits the caller's processors, and so allocates memory near them.
-    /// `is_additional` says that the dispatcher has a worker for other chosen ports.
     ///
     /// # Errors
     /// The system has refused the thread.
     pub(crate) fn begin(
         scope: Scope,
-        is_additional: bool,
+        occasion: Occasion,
         instead_of: Option<&'static Context>,
         done: impl FnOnce() + Send + 'static,
     ) -> Result<Self, FallbackReason> {
         let (tell, result) = mpsc::channel();
         let make = move || {
-            if is_additional && !capacity::has_room_for(scope.ports().len()) {
+            if occasion != Occasion::First && !capacity::has_room_for(scope.ports().len()) {
                 return Err(failed(
                     "the process cannot afford another ucx worker: raise its limit on memory, or ulimit -n",
                 ));
@@ -48,7 +57,8 @@ impl Start {
             if instead_of.is_some_and(|old| std::ptr::eq(old, context)) {
                 return Err(failed("the rdma ports have changed while ucx started"));
             }
-            Worker::in_context(context).map(Fresh).map_err(|error| failed(context.explain(error)))
+            let purpose = if occasion == Occasion::MoreConnections { Use::Connections } else { Use::Worker };
+            Worker::in_context(context, purpose).map(Fresh).map_err(|error| failed(context.explain(error)))
         };
         let thread = std::thread::Builder::new().name("ucrpc-ucx-start".into()).spawn(move || {
             if let Ok(made) = catch_unwind(AssertUnwindSafe(make)) {

@@ -30,12 +30,15 @@ use super::{
     ids::{EndpointId, WorkerId},
     lent::{Desc, Rendezvous, Return, Returns},
     op::{Op, Ops},
-    registry::Registry,
+    reservations::Reservations,
     status,
 };
 use crate::{
     error::Error,
-    memory::{Pool, locked::Charge},
+    memory::{
+        Pool,
+        locked::{Charge, Use},
+    },
 };
 
 /// The only AM id in use. Unknown ids crash UCX (1.12 to 1.16), so all messages have id 0 and our own header.
@@ -122,6 +125,7 @@ pub(super) struct Core {
     pub(super) dropped: Cell<u64>,
     /// How many endpoints wait to be closed.
     pub(super) closing: Cell<usize>,
+    pub(super) reservations: Option<RefCell<Reservations>>,
     /// The worker's locked memory. A parked worker never returns it.
     _locked: Option<Charge>,
     _ports: OpenPorts,
@@ -154,7 +158,7 @@ pub(crate) struct Worker {
 impl Worker {
     #[cfg(test)]
     pub(crate) fn new(lanes: crate::config::Lanes) -> Result<Self, Error> {
-        Self::in_context(Context::get(lanes).expect("this test needs UCX"))
+        Self::in_context(Context::get(lanes).expect("this test needs UCX"), Use::Worker)
     }
 
     /// Makes a worker. Any thread may own it, one after the other. Every build of UCX supports that mode, and takes no lock
@@ -163,8 +167,8 @@ impl Worker {
     /// # Errors
     /// [`crate::ErrorKind::Limit`] if the process may not lock the worker's memory, or an error that UCX reports (file
     /// descriptors, shared memory).
-    pub(super) fn in_context(context: &'static Context) -> Result<Self, Error> {
-        let (ucx, locked) = (context.ucx, context.registry().map_or(Ok(None), Registry::reserve_worker)?);
+    pub(super) fn in_context(context: &'static Context, purpose: Use) -> Result<Self, Error> {
+        let (ucx, locked) = (context.ucx, context.registry().map_or(Ok(None), |it| it.reserve_worker(purpose))?);
         // SAFETY: integers and pointers: zero is valid.
         let mut params: sys::ucp_worker_params_t = unsafe { mem::zeroed() };
         params.field_mask = u64::from(sys::UCP_WORKER_PARAM_FIELD_THREAD_MODE);
@@ -190,6 +194,7 @@ impl Worker {
             announced: Cell::new(0),
             dropped: Cell::new(0),
             closing: Cell::new(0),
+            reservations: context.registry().and_then(Reservations::new).map(RefCell::new),
             _locked: locked,
             _ports: OpenPorts::new(context.scope.ports().len()),
         });

@@ -183,7 +183,10 @@ fn keepalive(evidence: &Evidence<'_>) -> Option<Finding> {
     if !evidence.machine.list("/sys/class/infiniband").is_empty() {
         return (!is_off).then(|| {
             Finding::warning("keepalive", format!("{name}={value} with an RDMA device"))
-                .effect("UCX 1.13.1 can abort the process when RDMA packets do not reach a peer")
+                .effect(
+                    "UCX 1.13.1 can abort the process when RDMA packets do not reach a peer. On NVIDIA's cards, every version can \
+                     corrupt its memory keys, so auto:// ignores the setting there",
+                )
                 .fix(format!("unset {name}; ucrpc's default with RDMA devices is inf"))
         });
     }

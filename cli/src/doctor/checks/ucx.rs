@@ -92,9 +92,8 @@ fn about(library: &Library) -> Vec<Finding> {
     }
     if library.multi_threaded == Some(false) {
         found.push(
-            Finding::warning("ucx-threads", "this build of UCX does not support threads")
-                .effect("programs with several dispatchers can crash")
-                .fix("use a UCX that was configured with --enable-mt"),
+            Finding::info("ucx-threads", "this build of UCX cannot share a worker between threads")
+                .effect("none: each dispatcher has its own, and every build locks what workers share"),
         );
     }
     if !library.missing_symbols.is_empty() {

@@ -4,13 +4,13 @@
 use bytes::Bytes;
 
 use crate::{
-    Body, Error, ErrorKind, Frame, Result,
+    Body, Error, ErrorKind, Frame, RecvBuf, Result,
     link::{
         core::ConnCore,
         io::Io,
         receive::{self, Placed, Supply},
-        ucx::workers::UcxOp,
-        ucx::{UcxLink, parts::Remote, start_fetch, unprepared::Fetch},
+        ucx::workers::{UcxOp, gone},
+        ucx::{UcxLink, parts::Remote, reads::Read, start_fetch, unprepared::Fetch},
     },
     memory::{keep, small},
     proto::{
@@ -128,7 +128,11 @@ impl UcxLink {
             return self.on_message(core, io, (frame, head), Held::Remote(body));
         }
         core.shared.counters.rendezvous_received.add(1);
-        self.parts.on_later_part(io, frame.seq, part, first)
+        match self.parts.of(frame.seq) {
+            Some(body) => body.next(frame.seq, part, first).and_then(|read| self.read(io, read)),
+            // The body was refused. UCX does not tell the sender so.
+            None => io.worker_of(self.ep).map(|worker| worker.refuse(first)).ok_or_else(gone),
+        }
     }
 
     #[inline]
@@ -224,6 +228,7 @@ impl UcxLink {
     /// Starts a fetch as soon as its target is registered. [`on_fetched`](Self::on_fetched) gets its `op` once the body has arrived.
     pub(super) fn start_fetch(&mut self, core: &ConnCore, io: &mut Io, fetch: Fetch) -> Result<()> {
         self.fetches += 1;
+        self.fetching_bytes += fetch.target.pool_buffer().map_or(0, |buf| buf.len() as u64);
         let has_devices = io.worker_of(self.ep).is_some_and(|worker| worker.context().registry().is_some());
         let ready = if has_devices { self.unprepared.filter(core, fetch) } else { Some(fetch) };
         ready.map_or(Ok(()), |fetch| self.fetch_now(io, fetch))
@@ -237,9 +242,35 @@ impl UcxLink {
 
     fn fetch_now(&mut self, io: &mut Io, Fetch { seq, data, target, op }: Fetch) -> Result<()> {
         if !data.is_whole() || (target.is_list() && data.len > 0) {
-            return self.parts.begin(io, seq, data, target, op);
+            return self.parts.begin(seq, data, target, op).and_then(|read| self.read(io, read));
         }
-        start_fetch(io, self.ep, data.first, target.into_buffer().unwrap_or_else(|| Vec::new().into()), op)
+        let buf = target.into_buffer().unwrap_or_else(|| Vec::new().into());
+        self.read(io, Read::Whole { rndv: data.first, buf, op })
+    }
+
+    /// Starts a read as soon as the connection's share has room for it.
+    #[inline]
+    fn read(&mut self, io: &mut Io, read: Read) -> Result<()> {
+        match self.reads.admit(read) {
+            None => return Ok(()),
+            Some(Read::Whole { rndv, buf, op }) => start_fetch(io, self.ep, rndv, buf, op)?,
+            Some(Read::Part { rndv, window, connection, seq }) => {
+                let engine = io.engine_of(self.ep).ok_or_else(gone)?;
+                let is_copied = engine.worker.fetch_window(rndv, window, engine.ops.vacant_key() as u64)?;
+                engine.ops.insert(UcxOp::FetchPart { connection, seq });
+                if let Some(body) = is_copied.then(|| self.parts.of(seq)).flatten() {
+                    body.note_copy();
+                }
+            }
+        }
+        self.reads.on_started();
+        Ok(())
+    }
+
+    /// Notes the end of a read, and starts the next one.
+    #[inline]
+    pub(crate) fn on_read_ended(&mut self, io: &mut Io, has_failed: bool) -> Result<()> {
+        self.reads.on_ended(has_failed).map_or(Ok(()), |next| self.read(io, next))
     }
 
     pub(super) fn refuse(&self, io: &mut Io, body: Held) {
@@ -250,6 +281,12 @@ impl UcxLink {
 
     /// Asks the pool again for the transfers that wait for memory.
     pub(crate) fn retry_quota(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        // Memory that has become free must not go to a peer that has fallen silent meanwhile.
+        if self.memory.is_waiting() && self.has_card && core.proto.is_asking() {
+            receive::retry_rarely(core, io);
+            return Ok(());
+        }
+
         while self.fetches < self.max_fetches {
             let Some(waiting) = self.no_room.pop_front() else { break };
             let has_head = matches!(waiting.fetch, UcxOp::Fetch { .. });
@@ -286,6 +323,11 @@ impl UcxLink {
         result: Result<Body>,
     ) -> Result<()> {
         self.fetches -= 1;
+        self.fetching_bytes = match &result {
+            _ if self.fetches == 0 => 0,
+            Ok(Body::Buf(RecvBuf::Pool(buf))) => self.fetching_bytes.saturating_sub(buf.len() as u64),
+            _ => self.fetching_bytes,
+        };
         self.retry_quota(core, io)?;
         let bytes = |body: Body| body.into_bytes().unwrap_or_default();
         match op {

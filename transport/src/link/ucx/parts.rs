@@ -5,13 +5,10 @@ use std::collections::{HashMap, hash_map::Entry};
 use crate::{
     Body, Error, ErrorKind, Result,
     buffer::Target,
-    link::{
-        io::Io,
-        ucx::workers::{UcxOp, gone},
-    },
+    link::ucx::{reads::Read, workers::UcxOp},
     memory,
     proto::part::{Part, Sequence},
-    ucx::{EndpointId, Rendezvous, Windows},
+    ucx::{Rendezvous, Windows},
 };
 
 /// Data that is still at the peer.
@@ -37,7 +34,7 @@ impl From<Rendezvous> for Remote {
 }
 
 /// A body whose parts are being fetched. It counts as one fetch of its connection.
-struct Fetching {
+pub(super) struct Fetching {
     sequence: Sequence,
     windows: Windows,
     was_copied: bool,
@@ -46,37 +43,34 @@ struct Fetching {
 }
 
 impl Fetching {
-    fn fetch(&mut self, io: &mut Io, ep: EndpointId, seq: u32, part: Part, rndv: Rendezvous) -> Result<()> {
+    /// Checks the next part, and gives it its place in the body of frame `seq`.
+    pub(super) fn next(&mut self, seq: u32, part: Part, rndv: Rendezvous) -> Result<Read> {
         self.sequence.admit(part, rndv.len())?;
-        let (engine, window) = (io.engine_of(ep).ok_or_else(gone)?, self.windows.next(rndv.len()));
-        let is_copied = engine.worker.fetch_window(rndv, window, engine.ops.vacant_key() as u64)?;
-        engine.ops.insert(UcxOp::FetchPart { connection: self.op.connection(), seq });
-        if is_copied && !std::mem::replace(&mut self.was_copied, true) {
+        Ok(Read::Part { window: self.windows.next(rndv.len()), rndv, connection: self.op.connection(), seq })
+    }
+
+    pub(super) fn note_copy(&mut self) {
+        if !std::mem::replace(&mut self.was_copied, true) {
             memory::counters().list_copies.add_shared(1);
         }
-        Ok(())
     }
 }
 
 /// The bodies of one connection whose parts are being fetched.
+#[derive(Default)]
 pub(super) struct Parts {
-    ep: EndpointId,
     /// By the numbers of their frames.
     fetching: HashMap<u32, Fetching>,
 }
 
 impl Parts {
-    pub(super) fn new(ep: EndpointId) -> Self {
-        Self { ep, fetching: HashMap::new() }
-    }
-
     /// Gives up all bodies, and tells those who wait for them.
     pub(super) fn fail(&mut self, error: &Error) {
         self.fetching.drain().for_each(|(_, mut fetching)| fetching.op.fail(error));
     }
 
-    /// Starts to fetch the body of frame `seq`.
-    pub(super) fn begin(&mut self, io: &mut Io, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<()> {
+    /// Begins the body of frame `seq`, and returns the read of its first part.
+    pub(super) fn begin(&mut self, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<Read> {
         let Entry::Vacant(entry) = self.fetching.entry(seq) else {
             return Err(Error::new(ErrorKind::Protocol, format!("two bodies for frame {seq}")));
         };
@@ -87,17 +81,11 @@ impl Parts {
             fetching.sequence.admit(Part { offset: 0, total: data.len }, data.lead.len())?;
             fetching.windows.next(data.lead.len()).fill(&data.lead);
         }
-        fetching.fetch(io, self.ep, seq, Part { offset: data.lead.len() as u64, total: data.len }, data.first)
+        fetching.next(seq, Part { offset: data.lead.len() as u64, total: data.len }, data.first)
     }
 
-    /// Handles the announcement of a part that is not the first.
-    pub(super) fn on_later_part(&mut self, io: &mut Io, seq: u32, part: Part, rndv: Rendezvous) -> Result<()> {
-        if let Some(fetching) = self.fetching.get_mut(&seq) {
-            return fetching.fetch(io, self.ep, seq, part, rndv);
-        }
-        // The body was refused. UCX does not tell the sender so.
-        io.worker_of(self.ep).ok_or_else(gone)?.refuse(rndv);
-        Ok(())
+    pub(super) fn of(&mut self, seq: u32) -> Option<&mut Fetching> {
+        self.fetching.get_mut(&seq)
     }
 
     /// Returns the body of frame `seq`, and what it was fetched for, if all of its parts have arrived.

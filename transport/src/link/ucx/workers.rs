@@ -8,10 +8,11 @@
 //! frees their memory.
 //!
 //! A worker is on **standby** if a new connection has needed other RDMA ports, or if its own have changed. It is recalled when a connection
-//! needs those ports and they are up, so a port that goes up and down costs a dispatcher two workers.
+//! needs those ports and they are up, so a port that goes up and down costs a dispatcher two workers. It is also on standby while it has
+//! no [share](crate::proto::shares) left for a new connection.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -29,6 +30,7 @@ use crate::{
         io::{Io, Source, WorkerSlot},
         ucx::pairing::Pairing,
     },
+    memory::SetAside,
     outcome::Completion,
     plan::FetchReply,
     proto::rails::probe::Probe,
@@ -143,6 +145,8 @@ pub(crate) struct ManagedWorker {
     probes: Slab<Probe>,
     /// The connections and tokens of those that are awaited, so that the end of a connection visits only its own.
     awaited: BTreeSet<(Key, u64)>,
+    /// The closed connections whose reads UCX has not ended, with their number and their memory. A full queue pair keeps them.
+    pub(super) orphans: BTreeMap<Key, (u32, SetAside)>,
     /// Whether peers may reach the worker over shared memory.
     has_memory: bool,
     has_sockets: bool,
@@ -174,6 +178,7 @@ impl ManagedWorker {
             ops: Slab::new(),
             probes: Slab::new(),
             awaited: BTreeSet::new(),
+            orphans: BTreeMap::new(),
             has_memory: context.has_memory(),
             has_sockets: context.has_sockets(),
             source,
@@ -206,6 +211,11 @@ impl ManagedWorker {
         matches!(self.state, State::Standby { .. })
     }
 
+    fn can_be_recalled(&self, scope: &Scope, now: Instant) -> bool {
+        let context = self.worker.context();
+        self.is_on_standby() && context.scope == *scope && self.doubt.is_none() && context.fit(now) == Fit::Complete
+    }
+
     pub(crate) fn is_evicted(&self) -> bool {
         matches!(self.state, State::Evicted(_))
     }
@@ -235,6 +245,15 @@ impl ManagedWorker {
     pub(crate) fn fail_ops(&mut self, connection: Key, error: &Error) {
         for (_, token) in self.awaited.range((connection, 0)..=(connection, u64::MAX)) {
             self.ops[*token as usize].fail(error);
+        }
+    }
+
+    #[cold]
+    fn on_orphan_ended(&mut self, op: &UcxOp) {
+        let Some((reads, _)) = self.orphans.get_mut(&op.connection()) else { return };
+        *reads -= u32::from(!matches!(op, UcxOp::Send { .. } | UcxOp::SendPart { .. }));
+        if *reads == 0 {
+            self.orphans.remove(&op.connection());
         }
     }
 
@@ -316,6 +335,7 @@ impl ManagedWorker {
     /// Speeds up the closing of endpoints whose peers do not read. If the worker has no other endpoints, it resets
     /// their sockets. Otherwise it sets a time limit, and the kernel gives them up.
     pub(crate) fn hasten_closing(&mut self, now: Instant, handshakes: bool) {
+        self.worker.await_blocked();
         let Some(ucx::OnlyClosing(only)) = self.worker.closing() else {
             self.late = None;
             return;
@@ -451,6 +471,9 @@ impl Io {
         if op.is_awaited() {
             engine.awaited.remove(&(op.connection(), token));
         }
+        if !engine.orphans.is_empty() {
+            engine.on_orphan_ended(&op);
+        }
         Some(op)
     }
 
@@ -499,15 +522,20 @@ impl Io {
         }
     }
 
-    /// Gives new connections to a worker on standby that has this scope and suits the ports. Returns `false` if there is none.
-    pub(crate) fn recall(&mut self, scope: &Scope) -> bool {
+    /// The worker to overbook. It is always the same one, so that the others keep their guarantee, and only one grows.
+    pub(crate) fn fullest_worker(&mut self, scope: &Scope) -> Option<WorkerId> {
+        let now = self.now;
+        let is_active =
+            |engine: &ManagedWorker| engine.state == State::Active && engine.worker.context().scope == *scope;
+        let all = self.engines().filter(|engine| is_active(engine) || engine.can_be_recalled(scope, now));
+        all.max_by_key(|engine| engine.worker.reserved_for_shares()).map(|engine| engine.worker.id())
+    }
+
+    /// Gives new connections to a worker on standby that has this scope, suits the ports and `takes` them. Returns `false` if there
+    /// is none.
+    pub(crate) fn recall(&mut self, scope: &Scope, takes: impl Fn(&ucx::Worker) -> bool) -> bool {
         let lanes = scope.lanes();
-        let suits = |engine: &ManagedWorker| {
-            engine.is_on_standby()
-                && engine.worker.context().scope == *scope
-                && engine.doubt.is_none()
-                && engine.worker.context().fit(self.now) == Fit::Complete
-        };
+        let suits = |engine: &ManagedWorker| engine.can_be_recalled(scope, self.now) && takes(&engine.worker);
         let Some(index) = self.retired.iter().position(suits) else { return false };
         let mut engine = self.retired.remove(index);
         engine.state = State::Active;

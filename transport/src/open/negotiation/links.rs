@@ -105,7 +105,7 @@ impl Negotiation {
         let numbering = Numbering::new(terms.key, Some(terms.credit));
         let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes, worker));
         let (peer, local) = stream.addresses();
-        let path = ucx::Path::new(&lanes, from, terms.supported_features);
+        let path = ucx::Path::new(&lanes, from, terms.supported_features, worker);
         if let Some(reads) = worker.and_then(|worker| path.card_reads(worker)) {
             _ = cx.core.shared.card_reads.set(Box::new(reads));
         }

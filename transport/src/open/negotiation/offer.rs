@@ -29,7 +29,7 @@ use crate::{
     },
     proto::{
         auth::{self, Transcript, Trust},
-        hello::{self, Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo, Want},
+        hello::{self, Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo},
         negotiate::{self, Answer, Local, Policy, Verdict},
     },
     ucx::{EndpointId, WorkerId},
@@ -98,8 +98,7 @@ impl Negotiation {
 
     /// Sends what is `owed` as soon as there is a worker.
     pub(super) fn need_worker(&mut self, cx: &mut Cx<'_>, lanes: Lanes, owed: Owed) -> Result<Next> {
-        let peer_insists = matches!(&owed, Owed::Accept(challenged, _) if challenged.want == Want::Ucx);
-        let until = (cx.setup.policy != Policy::UcxRequired && !peer_insists).then(|| cx.io.after(start_timeout(cx)));
+        let until = (!cx.needs_ucx()).then(|| cx.io.after(start_timeout(cx)));
         self.stage = Stage::Starting(Starting { lanes, until, owed });
         self.silent_at = None;
         self.ask_for_worker(cx)
@@ -109,7 +108,7 @@ impl Negotiation {
     pub(super) fn ask_for_worker(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         let Stage::Starting(starting) = &self.stage else { return Ok(Next::Wait) };
         let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
-        let ours = match cx.io.worker_for_new(starting.lanes) {
+        let ours = match cx.book_worker(starting.lanes.into()) {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
             Poll::Pending if is_late => Err(FallbackReason::still_starting()),
             Poll::Pending => {

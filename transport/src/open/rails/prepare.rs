@@ -124,13 +124,13 @@ impl Preparing {
             };
         }
 
-        let worker = ready!(cx.io.worker_for_new(self.scope.clone())).map_err(no_worker)?;
+        let worker = ready!(cx.book_worker(self.scope.clone())).map_err(no_worker)?;
         let info = ucx_info(worker).map_err(no_worker)?;
-        let context = worker.context();
+        let (id, context) = (worker.id(), worker.context());
         let peers = std::mem::take(&mut self.peers);
 
-        cx.setup.engine = Some(worker.id());
-        self.resolving = Some((worker.id(), info, Job::begin(cx.core, move || context.resolve(&peers))));
+        cx.setup.engine = Some(id);
+        self.resolving = Some((id, info, Job::begin(cx.core, move || context.resolve(&peers))));
         Poll::Pending
     }
 }

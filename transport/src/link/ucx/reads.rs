@@ -1,0 +1,76 @@
+//! Limits the reads that a connection has in its queue pairs, so that small frames and signs of life find room there.
+
+use std::collections::VecDeque;
+
+use crate::{
+    Error, RecvBuf,
+    event::poller::Key,
+    link::ucx::workers::UcxOp,
+    ucx::{Rendezvous, Window},
+};
+
+/// One announced payload, and the memory for it.
+pub(super) enum Read {
+    Whole { rndv: Rendezvous, buf: RecvBuf, op: UcxOp },
+    Part { rndv: Rendezvous, window: Window, connection: Key, seq: u32 },
+}
+
+pub(super) struct Reads {
+    limit: u32,
+    running: u32,
+    /// How many have ended.
+    ended: u64,
+    /// Each has taken its credit, and is a send in progress at the peer.
+    waiting: VecDeque<Read>,
+}
+
+impl Reads {
+    pub(super) fn new(limit: u32) -> Self {
+        Self { limit, running: 0, ended: 0, waiting: VecDeque::new() }
+    }
+
+    /// Returns the read if it may start now, and otherwise keeps it.
+    #[inline]
+    pub(super) fn admit(&mut self, read: Read) -> Option<Read> {
+        if self.running < self.limit {
+            return Some(read);
+        }
+
+        // This keeps its region registered while it waits.
+        if let Read::Whole { buf: RecvBuf::Pool(buf), .. } = &read {
+            buf.registration();
+        }
+        self.waiting.push_back(read);
+        None
+    }
+
+    #[inline]
+    pub(super) fn on_started(&mut self) {
+        self.running += 1;
+    }
+
+    /// Returns the read that takes its place.
+    #[inline]
+    pub(super) fn on_ended(&mut self, has_failed: bool) -> Option<Read> {
+        self.running -= 1;
+        self.ended += 1;
+        if has_failed { None } else { self.waiting.pop_front() }
+    }
+
+    pub(super) fn running(&self) -> u32 {
+        self.running
+    }
+
+    pub(super) fn ended(&self) -> u64 {
+        self.ended
+    }
+
+    /// Gives up those that wait, and tells whoever waits for them.
+    pub(super) fn fail(&mut self, error: &Error) {
+        for read in self.waiting.drain(..) {
+            if let Read::Whole { mut op, .. } = read {
+                op.fail(error);
+            }
+        }
+    }
+}
