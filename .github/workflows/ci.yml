@@ -58,7 +58,7 @@ jobs:
       - if: matrix.part == 'rest'
         run: |
           apt-get update
-          cargo xtask test --ci docs features loom instructions msrv tunnel
+          cargo xtask test --ci docs features instructions msrv tunnel
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
       - if: matrix.part == 'main' && github.event_name == 'schedule'

@@ -1,4 +1,4 @@
-//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 45 minutes on two cores.
+//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 55 minutes on two cores.
 
 use super::{
     default::PROGRAMS_UNIT_TESTS,
@@ -238,5 +238,16 @@ pub(super) const STEPS: &[Step] = &[
         ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
+    },
+    Step {
+        name: "loom",
+        about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
+        // The models spend their time in loom. Optimising the other crates would take longer than it saves.
+        builds: &[
+            "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
+                   --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
+                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
+        ],
+        ..STEP
     },
 ];

@@ -24,17 +24,6 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "loom",
-        about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
-        // The models spend their time in loom. Optimising the other crates would take longer than it saves.
-        builds: &[
-            "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
-                   --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
-                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
-        ],
-        ..STEP
-    },
-    Step {
         name: "instructions",
         about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
                 the long form also counts shared writes",
