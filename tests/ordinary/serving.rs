@@ -1,6 +1,7 @@
 //! Servers under bursts, slow readers and restarts.
 
 mod limits;
+mod methods;
 mod overload;
 mod runtime;
 mod spans;
@@ -12,7 +13,7 @@ use std::time::Duration;
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
+use self::{limits::*, methods::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
 use crate::case::{
     CONCURRENT_TCP, Case, EVERYWHERE, Over, SERVERS, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient,
     echo_server,
@@ -32,6 +33,8 @@ pub const CASES: &[Case] = cases![
     responses_of_other_protocols_wait_for_their_reader: &[TCP],
     a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: SERVERS,
     limits_of_running_calls_and_streams_name_their_setting: SERVERS,
+    each_declared_name_is_looked_up_once_among_any_others: &[TCP],
+    a_connection_remembers_only_a_few_aliases: &[TCP],
     empty_messages_wait_for_their_reader: &[TCP],
     work_on_each_message_lets_other_calls_pass: &[TCP],
     a_timeout_around_a_reading_loop_fires: &[TCP],

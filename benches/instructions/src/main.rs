@@ -12,6 +12,8 @@
 
 mod callers;
 mod clock;
+mod counting;
+mod methods;
 mod program;
 
 use std::{
@@ -30,13 +32,14 @@ use ucrpc::{Bytes, DispatcherConfig, LocalDispatcher, WaitPolicy, raw::Place, tr
 
 use crate::{
     callers::call,
+    counting::{CALLS, counted},
     program::{Caller, Shape},
 };
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
 /// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
-/// the default wait policy.
-const ROWS: [(&str, u64); 25] = [
+/// the default wait policy. `methods` calls as many methods in turn as its fifth part says.
+const ROWS: [(&str, u64); 28] = [
     ("default/tcp/64/64", 5_780),
     ("default/shm/64/64", 6_020),
     ("default/ucx/64/64", 6_610),
@@ -62,6 +65,9 @@ const ROWS: [(&str, u64); 25] = [
     ("burst/shm/1/64", 1_410),
     ("bare/tcp/64/4096", 12_450),
     ("attachment/tcp/64/4096", 16_510),
+    ("attachment/tcp/8/16384", 22_760),
+    ("methods/tcp/1/64/1", 7_180),
+    ("methods/tcp/1/64/100", 7_420),
 ];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
@@ -87,9 +93,6 @@ const TOLERANCE: u64 = 3;
 
 /// The same for streams. Their readers yield by the clock, so their batches differ between runs, and their counts by 6 %.
 const STREAM_TOLERANCE: u64 = 10;
-
-/// How many calls are counted. Half as many come first, to fill the caches and pools.
-const CALLS: usize = 2048;
 
 /// The argument with which this program runs itself under valgrind.
 const RUN: &str = "--run";
@@ -197,7 +200,7 @@ fn count(row: &str, is_fifo: bool) -> Cost {
         "--vgdb=no",
         "--tool=callgrind",
         "--collect-systime=yes",
-        "--dump-before=instructions::mark",
+        "--dump-before=instructions::counting::mark",
     ]);
     command.arg(format!("--callgrind-out-file={profile}")).args([&this_program(), RUN, row]);
     // Callgrind counts each byte of a `rep movsb` as an instruction.
@@ -228,33 +231,6 @@ fn count(row: &str, is_fifo: bool) -> Cost {
     }
 }
 
-/// Runs the calls that count, and prints the context switches of all threads before and after them.
-async fn counted<T>(calls: impl Future<Output = T>) -> T {
-    println!("{}", context_switches());
-    mark();
-    let output = calls.await;
-    mark();
-    println!("{}", context_switches());
-    output
-}
-
-fn context_switches() -> u64 {
-    let mut sum = 0;
-    for thread in fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten() {
-        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        for (_, count) in status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:")) {
-            sum += count.trim().parse::<u64>().expect("a count");
-        }
-    }
-    sum
-}
-
-/// Callgrind writes a profile, and starts a new one, whenever this is called.
-#[inline(never)]
-fn mark() {
-    std::hint::black_box("mark");
-}
-
 /// Makes the calls of a row, and ends the process.
 fn run(row: &str) -> ! {
     let [shape, transport, in_flight, size, workers] = row.split('/').chain(["1"]).take(5).collect::<Vec<_>>()[..]
@@ -265,6 +241,10 @@ fn run(row: &str) -> ! {
         [in_flight, size, workers].map(|number| number.parse::<usize>().expect("a number"));
     assert_eq!(CALLS / 2 % in_flight, 0, "the calls in flight must divide {}", CALLS / 2);
     let payload = Bytes::from(vec![7; size]);
+    if shape == "methods" {
+        assert_eq!(in_flight, 1, "this shape has one caller");
+        methods::run(transport, workers, &payload);
+    }
     if shape == "local" {
         run_on_one_thread(transport, in_flight, &payload);
     }

@@ -257,7 +257,7 @@ impl<'a> Meta<'a> {
     /// Decodes `bytes` into `self`, which must be the default one. It works in place because a meta is too large to move.
     #[inline(always)]
     pub(super) fn decode(&mut self, bytes: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = Reader::of_meta(bytes);
         if let Some(request) = reader.take_bytes(1) {
             self.decode_request(request)?;
         } else if let Some(response) = reader.take_bytes(2) {

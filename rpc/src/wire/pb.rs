@@ -69,6 +69,15 @@ impl<'a> Reader<'a> {
         Self { rest: message, seen: 0 }
     }
 
+    /// Reads a meta, behind the padding that it begins with in a large frame. [`Self::take_bytes`] would find no field there.
+    #[inline(always)]
+    pub(super) fn of_meta(meta: &'a [u8]) -> Self {
+        match meta.strip_prefix(&PADDING) {
+            Some([len @ ..0x80, rest @ ..]) => Self::new(rest.get(usize::from(*len)..).unwrap_or(meta)),
+            _ => Self::new(meta),
+        }
+    }
+
     /// The next field, or `None` at the end of the message. `single` has a bit for each field that may occur only once.
     #[inline]
     pub(super) fn field(&mut self, single: u32) -> Result<Option<Field>, MetaError> {

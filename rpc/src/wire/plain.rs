@@ -62,28 +62,34 @@ impl EncodedNames {
         names.write(&mut Writer::new(&mut bytes));
         Self(bytes.into())
     }
-}
 
-/// Finds the method whose names a request begins with. Returns the rest of the request too.
-#[inline(always)]
-fn strip_names<'a, 'k, M>(
-    request: &'a [u8],
-    known: impl Iterator<Item = (&'k EncodedNames, M)>,
-) -> Option<(&'a [u8], M)> {
-    for (names, method) in known {
-        if let Some(rest) = request.strip_prefix(&*names.0) {
-            return Some((rest, method));
-        }
+    /// The rest of a request that begins with these names.
+    #[inline(always)]
+    pub(crate) fn strip_from<'a>(&self, request: &'a [u8]) -> Option<&'a [u8]> {
+        request.strip_prefix(&*self.0)
     }
-    None
+
+    #[inline]
+    pub(crate) fn are(&self, names: Names<'_>) -> bool {
+        split_names(&self.0).is_some_and(|(own, _)| own == names)
+    }
 }
 
-/// The names of the service and the method, if the head of a request begins with them. Nothing else is checked.
-pub(crate) fn peek_names(head: &[u8]) -> Option<[&[u8]; 2]> {
+/// The names of a service and of its method, which may not be UTF-8.
+pub(crate) type Names<'a> = [&'a [u8]; 2];
+
+/// The names that a request begins with, and its rest.
+#[inline]
+pub(crate) fn split_names(request: &[u8]) -> Option<(Names<'_>, &[u8])> {
+    let mut reader = Reader::new(request);
+    Some(([reader.take_bytes(1)?, reader.take_bytes(2)?], reader.rest()))
+}
+
+/// The names that the head of a request begins with. Nothing else is checked.
+pub(crate) fn peek_names(head: &[u8]) -> Option<Names<'_>> {
     let header = Header::decode(head).filter(|header| header.is_prpc)?;
     let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
-    let mut request = Reader::new(Reader::new(meta).take_bytes(1)?);
-    Some([request.take_bytes(1)?, request.take_bytes(2)?])
+    Some(split_names(Reader::of_meta(meta).take_bytes(1)?)?.0)
 }
 
 /// A plain request.
@@ -95,12 +101,12 @@ pub(crate) struct PlainRequest<'a> {
 }
 
 impl<'a> PlainRequest<'a> {
-    /// Reads a request to one of the `known` methods, and says to which.
+    /// Reads a request to a known method. `strip_names` gets the request's fields, and returns those after the names, and the method.
     #[inline(always)]
-    pub(crate) fn decode<'k, M>(
+    pub(crate) fn decode<M>(
         frame: &'a [u8],
         limits: &Limits,
-        known: impl Iterator<Item = (&'k EncodedNames, M)>,
+        strip_names: impl FnOnce(&'a [u8]) -> Option<(&'a [u8], M)>,
     ) -> Option<(Self, M)> {
         let meta = meta_of(frame, true, limits)?;
         let mut reader = Reader::new(meta);
@@ -109,7 +115,7 @@ impl<'a> PlainRequest<'a> {
         let entries = reader.rest();
         let user_fields =
             if entries.is_empty() { UserFields::default() } else { UserFields::decode_only(entries, limits)? };
-        let (rest, method) = strip_names(request, known)?;
+        let (rest, method) = strip_names(request)?;
         let mut rest = Reader::new(rest);
         let timeout_ms = if rest.is_empty() { None } else { Some(rest.take_number(8)? as i32) };
         let message_at = FRAME_HEADER_LEN + meta.len();
@@ -133,9 +139,13 @@ pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
     if let (Some(peeked), Some((service, method))) = (peek_names(frame), own) {
         assert_eq!(peeked, [service.as_bytes(), method.as_bytes()]);
     }
-    let known =
-        [("kv.Store", "Get"), own.unwrap_or_default()].map(|names| (EncodedNames::new(names.0, names.1), names));
-    let request = PlainRequest::decode(frame, limits, known.iter().map(|(encoded, names)| (encoded, *names)));
+    let request = PlainRequest::decode(frame, limits, |request| {
+        let (found, rest) = split_names(request)?;
+        let mut known = [("kv.Store", "Get"), own.unwrap_or_default()].into_iter();
+        let names = known.find(|names| EncodedNames::new(names.0, names.1).are(found))?;
+        assert!(EncodedNames::new(names.0, names.1).strip_from(request).is_none_or(|stripped| stripped == rest));
+        Some((rest, names))
+    });
     let (plain, message_at) = match (request, PlainResponse::decode(frame, limits)) {
         (Some((plain, (service_name, method_name))), _) => {
             let PlainRequest { correlation_id, timeout_ms, user_fields, message_at } = plain;
@@ -209,6 +219,47 @@ mod tests {
             recognised += usize::from(check_plain(&frame, &LIMITS));
         }
         assert!((5_000..45_000).contains(&recognised), "both outcomes are tested: {recognised}");
+    }
+
+    /// The head of a frame like this one, but with so much data that it is padded if its meta is short.
+    fn enlarged(frame: &[u8]) -> Bytes {
+        match parse(frame, &LIMITS) {
+            Ok(Step::Prpc(head)) => {
+                MessageBuf::with_capacity(0, 0).into_head(&head.meta, 1 << 20, &LIMITS).unwrap().bytes
+            }
+            Ok(Step::Strm(head)) => head.meta.encode_head(1 << 20, &LIMITS).unwrap(),
+            _ => panic!("a valid frame"),
+        }
+    }
+
+    #[test]
+    fn padding_is_skipped_as_any_unknown_field_is() {
+        /// The field 2045, which leaves all others to the decoders' loops.
+        const UNKNOWN: [u8; 3] = [0xea, 0x7f, 0];
+
+        let mut random = fastrand::Rng::with_seed(93);
+        let mut padded = 0;
+        for _ in 0..20_000 {
+            let small = if random.u8(..3) == 0 { any_stream_frame(&mut random) } else { any_plain_frame(&mut random) };
+            let head = enlarged(&small);
+            assert_eq!(peek_names(&head), peek_names(&small));
+
+            let mut meta = head[FRAME_HEADER_LEN..].to_vec();
+            assert_eq!(Reader::of_meta(&meta).rest()[0], small[FRAME_HEADER_LEN]);
+            padded += usize::from(meta[0] != small[FRAME_HEADER_LEN]);
+
+            let (anywhere, in_front) = (random.usize(..meta.len()), random.usize(..3));
+            match random.u8(..4) {
+                0 => meta[anywhere] = random.u8(..),
+                1 => meta[in_front] = random.u8(..),
+                2 => meta.truncate(anywhere),
+                _ => {}
+            }
+            let slow = [&UNKNOWN[..], &meta].concat();
+            assert_eq!(RpcMeta::decode(&meta, &LIMITS), RpcMeta::decode(&slow, &LIMITS), "{meta:x?}");
+            assert_eq!(StreamFrameMeta::decode(&meta), StreamFrameMeta::decode(&slow), "{meta:x?}");
+        }
+        assert!(padded > 10_000, "{padded}");
     }
 
     #[test]

@@ -164,7 +164,7 @@ impl StreamFrameMeta {
     /// If the bytes are not a valid `StreamFrameMeta`. Unknown fields are ignored.
     #[inline(always)]
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = Reader::of_meta(bytes);
         let meta = Self {
             stream_id: reader.take_number(1).unwrap_or(0) as i64,
             source_stream_id: reader.take_number(2).map(|id| id as i64),

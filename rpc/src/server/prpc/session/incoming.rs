@@ -52,7 +52,13 @@ impl Session {
         if !is_small || server.life.phase() != ServerPhase::Running {
             return self.on_frame(head, Body::Empty, at, turn);
         }
-        let Some((plain, found)) = PlainRequest::decode(&head, &server.limits, self.methods.known()) else {
+        let known = PlainRequest::decode(
+            &head,
+            &server.limits,
+            #[inline(always)]
+            |request| self.methods.strip_known(request),
+        );
+        let Some((plain, found)) = known else {
             return self.on_other_head(head, at, turn);
         };
         let to = ReplyTo { correlation_id: plain.correlation_id, stream: None };
