@@ -24,7 +24,7 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 17] = [
+const GAUGES: [&str; 18] = [
     "busy_workers",
     "connections",
     "handshakes",
@@ -41,6 +41,7 @@ const GAUGES: [&str; 17] = [
     "ucx_held",
     "ucx_inflight",
     "ucx_parked_workers",
+    "unread_bytes",
     "workers",
 ];
 

@@ -1,5 +1,6 @@
 //! Servers under bursts, slow readers and restarts.
 
+mod expiry;
 mod limits;
 mod methods;
 mod overload;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, methods::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
+use self::{expiry::*, limits::*, methods::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
 use crate::case::{
     CONCURRENT_TCP, Case, EVERYWHERE, Over, SERVERS, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient,
     echo_server,
@@ -32,6 +33,7 @@ pub const CASES: &[Case] = cases![
     large_responses_of_handlers_that_work_wait_for_their_reader: &[TCP, UCX, CONCURRENT_TCP],
     responses_of_other_protocols_wait_for_their_reader: &[TCP],
     a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: SERVERS,
+    a_stopped_client_holds_only_the_responses_that_it_still_awaits: EVERYWHERE,
     limits_of_running_calls_and_streams_name_their_setting: SERVERS,
     each_declared_name_is_looked_up_once_among_any_others: &[TCP],
     a_connection_remembers_only_a_few_aliases: &[TCP],

@@ -261,6 +261,10 @@ impl Admission {
         self.permits.give(Some(Shard::of_this_thread().index()), Load { calls: 0, bytes: bytes as u64 });
     }
 
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        self.unread.load(Ordering::Relaxed)
+    }
+
     /// The unread responses of a connection had `before` bytes, and have `now`.
     pub(crate) fn count_unread(&self, before: usize, now: usize) {
         self.unread.fetch_add((now as u64).wrapping_sub(before as u64), Ordering::Relaxed);

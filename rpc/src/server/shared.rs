@@ -127,6 +127,7 @@ impl ServerInner {
             started: self.started.sum(),
             running: running.calls,
             running_bytes: running.bytes,
+            unread_bytes: self.admission.unread_bytes(),
             tasks: self.life.tasks(),
             workers: pool.threads as u64,
             busy_workers: pool.busy as u64,

@@ -44,6 +44,8 @@ counters! {
         side_connections,
         /// Connections that came as side connections and showed no valid token in time. Behind a load balancer, that is usual.
         refused_side_connections,
+        /// Bytes of responses that wait for their clients, beyond those in the send queues of the connections.
+        unread_bytes,
     }
 }
 

@@ -61,9 +61,14 @@ impl Unread {
 
     /// Counts responses that the client has read.
     pub(crate) fn remove(&self, bytes: usize) {
+        *self.read_at.lock() = Instant::now();
+        self.discard(bytes);
+    }
+
+    /// Counts responses that were dropped, which is no reason to wait longer for the client.
+    pub(crate) fn discard(&self, bytes: usize) {
         self.server.admission.count_unread(bytes, 0);
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        *self.read_at.lock() = Instant::now();
         self.room.notify_one();
     }
 

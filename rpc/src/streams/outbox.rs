@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use ucrpc_transport::{Frame, SendError, Sender, small};
 
+use crate::call::Deadline;
 use crate::side::Path;
 use crate::wire::Limits;
 
@@ -18,7 +20,7 @@ pub(crate) struct Outbox {
     pub(crate) sender: Sender,
     /// Set if frames may take side connections.
     path: Option<Path>,
-    waiting: VecDeque<Frame>,
+    waiting: VecDeque<(Frame, Deadline)>,
     /// Bytes of the frames that wait, from when the transport had no room until all are sent.
     stuck: usize,
 }
@@ -59,6 +61,12 @@ impl Outbox {
     /// Keeps a frame until the next flush.
     #[inline]
     pub(crate) fn push(&mut self, frame: Frame) {
+        self.push_until(frame, Deadline::NEVER);
+    }
+
+    /// Does the same with a frame that may [expire](Self::expire).
+    #[inline]
+    pub(crate) fn push_until(&mut self, frame: Frame, deadline: Deadline) {
         if self.stuck > 0 {
             self.stuck += size(&frame);
         }
@@ -66,7 +74,29 @@ impl Outbox {
             // A push would make room for four. Most connections never have more than one.
             self.waiting.reserve_exact(1);
         }
-        self.waiting.push_back(frame);
+        self.waiting.push_back((frame, deadline));
+    }
+
+    /// Drops the frames whose deadline has passed. What `replace` returns for one takes its place. Returns the next deadline.
+    pub(crate) fn expire(&mut self, now: Instant, mut replace: impl FnMut(&Frame) -> Option<Frame>) -> Deadline {
+        let mut next = Deadline::NEVER;
+        self.waiting.retain_mut(|(frame, deadline)| {
+            if deadline.is_expired(now) {
+                let Some(replacement) = replace(frame) else { return false };
+                (*frame, *deadline) = (replacement, Deadline::NEVER);
+            }
+            next = next.min(*deadline);
+            true
+        });
+
+        if self.stuck > 0 {
+            self.stuck = self.waiting_bytes();
+        }
+        next
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.waiting.iter().map(|(frame, _)| size(frame)).sum()
     }
 
     /// Copies a small frame straight to the transport if none waits before it. Otherwise it waits for the next flush.
@@ -83,7 +113,7 @@ impl Outbox {
     #[inline]
     pub(crate) fn flush(&mut self, more: bool) -> Result<bool, SendError> {
         let more = more || self.waiting.len() > 1;
-        while let Some(frame) = self.waiting.pop_front() {
+        while let Some((frame, deadline)) = self.waiting.pop_front() {
             let stuck = self.stuck;
             if stuck > 0 {
                 self.stuck -= size(&frame);
@@ -95,8 +125,8 @@ impl Outbox {
             };
             match sent {
                 Err(SendError::Full(frame)) => {
-                    self.waiting.push_front(frame);
-                    self.stuck = if stuck > 0 { stuck } else { self.waiting.iter().map(size).sum() };
+                    self.waiting.push_front((frame, deadline));
+                    self.stuck = if stuck > 0 { stuck } else { self.waiting_bytes() };
                     return Ok(false);
                 }
                 sent => sent?,

@@ -3,30 +3,41 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::brpc_codes::for_brpc;
-use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_success, plain_response};
+use crate::alarm::Alarm;
+use crate::call::{CallContext, Deadline, Reply, encode_error, encode_signal, encode_success, plain_response};
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
 use crate::side::{LARGE, Path, Role, Sides};
 use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
 use crate::wire::stream::response_frame;
-use crate::wire::{Head, MessageBuf, Meta, Segments, Signal};
+use crate::wire::{Head, Limits, MessageBuf, Meta, Segments, Signal};
 use crate::{Code, Status};
 
 /// While large responses wait for a side connection, the session goes on reading requests, which may be small calls. It stops when
 /// this many bytes wait: eight responses of 8 MiB.
 const MAX_LARGE_BACKLOG: usize = 64 << 20;
 
+/// A response of at least this many bytes becomes an error if it still waits at its deadline, so that a stopped client frees the
+/// server's memory. Shorter ones hold no buffer of their own.
+const MIN_EXPIRING: u64 = 16 << 10;
+
+/// The least time between two searches for expired responses, each of which looks at all that wait.
+const EXPIRY_PERIOD: Duration = Duration::from_millis(50);
+
 /// Where a reply goes.
 pub(super) struct ReplyTo {
     pub(super) correlation_id: i64,
     /// The stream that the caller opens with the call. The reply travels inside it.
     pub(super) stream: Option<Arc<Offered>>,
+    /// Until when the caller waits. The application may shorten the deadline in the call's context, but not this one.
+    pub(super) deadline: Deadline,
 }
 
 impl ReplyTo {
@@ -47,6 +58,9 @@ pub(super) struct Replies {
     /// The responses in both outboxes, as the server has counted them. Most connections never lack room, and have none,
     /// unless workers need it to pause their handlers.
     pub(super) unread: Option<Arc<Unread>>,
+    /// When to look for expired responses, if any wait then.
+    expiry: Deadline,
+    alarm: Alarm,
     /// The session is reading requests. Their responses wait until [`Self::poll_flush`], and go out together.
     pub(super) collecting: bool,
     /// Streams whose responses wait in the outbox.
@@ -80,6 +94,8 @@ impl Replies {
             outbox,
             large: None,
             unread,
+            expiry: Deadline::NEVER,
+            alarm: Alarm::default(),
             collecting: false,
             gates: Vec::new(),
             is_ucrpc,
@@ -98,6 +114,9 @@ impl Replies {
             self.poll_large(cx);
         }
         self.count_unread();
+        if !self.is_flushed() {
+            self.poll_expiry(cx);
+        }
         if self.has_backlog() {
             return Poll::Pending;
         }
@@ -110,6 +129,38 @@ impl Replies {
         while !self.flush_large() && self.large.as_ref().is_some_and(|large| large.poll_room(cx).is_ready()) {}
         // One that was too large has left its error in the other outbox.
         while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
+    }
+
+    /// Replaces the waiting responses whose deadline has passed.
+    #[inline(never)]
+    fn poll_expiry(&mut self, cx: &mut Context<'_>) {
+        if self.alarm.poll(&self.streams.dispatcher, self.expiry.instant(), cx).is_pending() {
+            return;
+        }
+        let now = Instant::now();
+        if !self.expiry.is_expired(now) {
+            // The dispatcher stops, and no timer waits any more.
+            return;
+        }
+
+        let status = Status::deadline_exceeded("the deadline passed while the response waited for its client");
+        let status = status.after_handler(true);
+        let error = |response: &Frame| error_instead_of(response, &status, &self.server.limits);
+        let mut next = self.outbox.expire(now, |response| Some(error(response)));
+        if let Some(large) = &mut self.large {
+            // The errors take the main connection, whose backpressure bounds their number.
+            next = next.min(large.expire(now, |response| {
+                self.outbox.push(error(response));
+                None
+            }));
+        }
+        self.expiry = next.instant().map_or(Deadline::NEVER, |at| Deadline::at(at.max(now + EXPIRY_PERIOD)));
+
+        if let Some(unread) = &self.unread {
+            unread.discard(unread.bytes().saturating_sub(self.outbox.stuck() + self.large_backlog()));
+        }
+        // The next poll sends the errors, and sets the timer.
+        cx.waker().wake_by_ref();
     }
 
     /// As [`Self::flush`], for the large responses.
@@ -125,20 +176,27 @@ impl Replies {
 
     /// Sends a response that is part of no stream.
     #[inline]
-    fn push_response(&mut self, frame: Frame) {
-        if frame.len() >= LARGE { self.push_large(frame) } else { self.push(frame) }
+    fn push_response(&mut self, frame: Frame, deadline: Deadline) {
+        if frame.len() < MIN_EXPIRING {
+            return self.push(frame);
+        }
+
+        self.expiry = self.expiry.min(deadline);
+        if frame.len() >= LARGE { self.push_large(frame, deadline) } else { self.push_until(frame, deadline) }
     }
 
     #[inline(never)]
-    fn push_large(&mut self, frame: Frame) {
+    fn push_large(&mut self, frame: Frame, deadline: Deadline) {
         let is_alone = self.is_flushed();
         let fits = |_: &_| self.outbox.sender.refuses(&frame).is_none();
         let sides = self.streams.sides.as_ref().filter(fits);
-        let Some(sides) = sides.filter(|sides| sides.takes(&frame, is_alone)) else { return self.push(frame) };
+        let Some(sides) = sides.filter(|sides| sides.takes(&frame, is_alone)) else {
+            return self.push_until(frame, deadline);
+        };
         let new = || Box::new(Outbox::new(self.outbox.sender.clone(), Some(Path::unordered(sides.clone()))));
         let large = self.large.get_or_insert_with(new);
         let had_backlog = !large.is_empty();
-        large.push(frame);
+        large.push_until(frame, deadline);
         if !self.flush_large() || had_backlog || self.has_backlog() {
             self.count_unread();
             self.streams.wake_task();
@@ -160,20 +218,21 @@ impl Replies {
     /// Answers a call whose response is larger than its side accepts.
     #[cold]
     fn replace(&mut self, frame: &Frame) {
-        let (mut meta, limits) = (Meta::default(), &self.server.limits);
-        // This cannot fail: the frame is one of ours.
-        let _ = decode_head(&frame.head, frame.body.len() as usize, limits, &mut meta);
         let status = too_large("response", frame.len(), "client", self.outbox.allowed()).after_handler(true);
-        let answer = encode_error(&status, meta.correlation_id, meta.signal, limits);
+        let answer = error_instead_of(frame, &status, &self.server.limits);
         // A client that does not even accept this gets no answer.
-        if (answer.len() as u64) < frame.len() {
-            self.outbox.push(Frame::from(answer));
+        if answer.len() < frame.len() {
+            self.outbox.push(answer);
         }
     }
 
     pub(super) fn push(&mut self, frame: Frame) {
+        self.push_until(frame, Deadline::NEVER);
+    }
+
+    fn push_until(&mut self, frame: Frame, deadline: Deadline) {
         let had_backlog = self.has_backlog();
-        self.outbox.push(frame);
+        self.outbox.push_until(frame, deadline);
         // If other tasks are ready, more responses are likely in this turn. The session's task may be in line behind many
         // handlers, and the client must not be blamed for that time.
         if !self.collecting && (!self.flush(ucrpc_transport::more_tasks()) || had_backlog) {
@@ -337,7 +396,9 @@ impl Replies {
     #[inline]
     fn respond(&mut self, to: ReplyTo, head: Head, attachment: Segments, accepted: Option<i64>) -> bool {
         let Some(stream) = to.stream else {
-            self.push_response(head.into_frame(attachment));
+            // The messages of an accepted stream follow their response in any case.
+            let deadline = if accepted.is_some() { Deadline::NEVER } else { to.deadline };
+            self.push_response(head.into_frame(attachment), deadline);
             return true;
         };
         let data = head.into_segments(&attachment);
@@ -368,4 +429,12 @@ impl Replies {
             self.push(encode_signal(Signal::Hello, to.correlation_id));
         }
     }
+}
+
+/// An error for the same call as `response`, with the same signal.
+fn error_instead_of(response: &Frame, status: &Status, limits: &Limits) -> Frame {
+    let mut meta = Meta::default();
+    // This cannot fail: the frame is one of ours.
+    let _ = decode_head(&response.head, response.body.len() as usize, limits, &mut meta);
+    encode_error(status, meta.correlation_id, meta.signal, limits).into()
 }

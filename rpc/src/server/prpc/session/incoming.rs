@@ -61,8 +61,9 @@ impl Session {
         let Some((plain, found)) = known else {
             return self.on_other_head(head, at, turn);
         };
-        let to = ReplyTo { correlation_id: plain.correlation_id, stream: None };
-        let context = CallContext::plain(&found.binding, plain.user_fields, Deadline::from_wire(plain.timeout_ms, at));
+        let deadline = Deadline::from_wire(plain.timeout_ms, at);
+        let to = ReplyTo { correlation_id: plain.correlation_id, stream: None, deadline };
+        let context = CallContext::plain(&found.binding, plain.user_fields, deadline);
         head.advance(plain.message_at);
         let mut request = Request::new(&found.method, context, head, at);
         if let Some(parked) = turn.start(&mut self.arrivals, &self.server, &mut request, to) {
@@ -108,12 +109,12 @@ impl Session {
         if layout.frame_len() >= LARGE {
             self.sides(replies).inspect(|sides| sides.note_large(layout.frame_len()));
         }
-        let (server, to) = (&self.server, reply_to(&meta, replies));
+        let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
+        let (server, to) = (&self.server, ReplyTo { deadline, ..reply_to(&meta, replies) });
         let Found { method, binding } = match self.methods.find(server, &self.peer, &meta) {
             Ok(found) => found,
             Err(status) => return self.refuse(to, &status, replies),
         };
-        let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
         let mut context = CallContext::received(binding.clone(), &meta, deadline);
         if let Some(offered) = to.stream.clone() {
             context.set_carrier(StreamHost { streams: replies.streams.clone(), offered, accepted: Vec::new() });
@@ -362,5 +363,6 @@ fn decompress(
 fn reply_to(meta: &Meta<'_>, replies: &Replies) -> ReplyTo {
     let (correlation_id, signal) = (meta.correlation_id, if replies.is_ucrpc { Signal::Hello } else { Signal::None });
     let offered = |client| Arc::new(Offered { client, correlation_id, signal, opened: OnceLock::new() });
-    ReplyTo { correlation_id, stream: meta.stream_settings.as_ref().map(|settings| offered(settings.stream_id)) }
+    let stream = meta.stream_settings.as_ref().map(|settings| offered(settings.stream_id));
+    ReplyTo { correlation_id, stream, deadline: Deadline::NEVER }
 }
