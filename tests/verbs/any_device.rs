@@ -43,7 +43,7 @@ fn connection() -> ConnectionConfig {
     let mut config = with_long_deadlines(ConnectionConfig::default());
     // A pause lasts as long as the other calls take, which can be minutes under emulation.
     config.keepalive = Some(Keepalive { deadline: patience(), ..Keepalive::default() });
-    config
+    config.pause_timeout(patience())
 }
 
 async fn connect(dispatcher: &Dispatcher, address: &str) -> EchoClient {
