@@ -8,10 +8,11 @@ use fastrand::Rng;
 use libtest_mimic::Trial;
 use testkit::{child, scale::scaled, wait::Wait};
 
-use self::node::{Node, QUOTA};
+use self::node::{Cable, Node, QUOTA};
 use crate::store::PATIENCE;
 
-const CASES: [(&str, fn()); 4] = [
+const CASES: [(&str, fn()); 5] = [
+    ("a_client_whose_sends_wait_stays_and_an_unplugged_one_does_not", waiting_is_no_cut),
     ("a_crowd_takes_tcp_and_learns_the_limit", a_crowd_takes_tcp),
     ("a_crowd_that_needs_ucx_is_served_beyond_the_guarantee", a_crowd_needs_ucx),
     ("a_silent_peer_leaves_the_whole_receive_quota_to_others", the_quota_stays_free),
@@ -105,7 +106,7 @@ fn draw_peers(seed: u64) {
 
         if fate != Fate::Healthy {
             peer.process.pause();
-            peer.set_unplugged(fate == Fate::Unplugged);
+            peer.set_cable(if fate == Fate::Unplugged { Cable::Unplugged } else { Cable::Working });
         }
         if is_client {
             hub.ask("release", "");
@@ -125,7 +126,7 @@ fn draw_peers(seed: u64) {
     }
 
     for mut peer in survivors {
-        peer.set_unplugged(false);
+        peer.set_cable(Cable::Working);
         peer.process.resume();
         peer.ask("finish", &to_hub);
         hub.ask("finish", &peer.address);
@@ -170,7 +171,7 @@ fn the_quota_stays_free() {
     PATIENTLY.blocking("the bodies are announced", || silent.ask("sending", &to) == "12");
     await_standstill(&silent);
     silent.process.pause();
-    silent.set_unplugged(true);
+    silent.set_cable(Cable::Unplugged);
     server.process.resume();
     PATIENTLY.blocking("the quota is used up", || {
         server.ask("receiving", "").parse::<usize>().is_ok_and(|bytes| bytes > QUOTA / 2)
@@ -184,7 +185,7 @@ fn the_quota_stays_free() {
         testkit::wait::holds(page.lines().any(is_named) && page.contains("7 more connections are silent"), || page)
     });
 
-    silent.set_unplugged(false);
+    silent.set_cable(Cable::Working);
     silent.process.resume();
     silent.ask("finish", &to);
 }
@@ -211,4 +212,25 @@ fn shares_return() {
         PATIENTLY.blocking("the endpoints are closed", || client.ask("endpoints", "") == "0");
         connect(&mut client, &other.address, CONNECTIONS) == CONNECTIONS
     });
+}
+
+/// Both processes answer on their sockets, and nothing of theirs arrives over RDMA.
+fn waiting_is_no_cut() {
+    let [mut server, mut waiting, mut unplugged] = [256; 3].map(Node::start);
+    let to = server.address.clone();
+    assert_eq!(connect(&mut waiting, &to, 1), 1);
+    // With calls in flight, its own PINGs take the socket.
+    hold_responses(&mut server, &mut waiting, &to, 1);
+    waiting.set_cable(Cable::SendsWait);
+    fill_with_requests(&mut waiting, &to);
+    PATIENTLY.blocking("the keepalive's deadline passes", || server.page("/status").contains("is silent"));
+
+    assert_eq!(connect(&mut unplugged, &to, 1), 1);
+    unplugged.set_cable(Cable::Unplugged);
+    unplugged.ask(&format!("call 8 {FILLING_LEN}"), &to);
+    PATIENTLY.blocking("a connection ends", || server.ask("endpoints", "") == "1");
+
+    waiting.set_cable(Cable::Working);
+    server.ask("release", "");
+    waiting.ask("finish", &to);
 }

@@ -32,6 +32,13 @@ use crate::{
 /// The receive quota of a node.
 pub const QUOTA: usize = 8 << 20;
 
+/// The values of `/proc/PID/card_unplugged`.
+pub enum Cable {
+    Working = 0,
+    Unplugged = 1,
+    SendsWait = 2,
+}
+
 /// The test's handle for such a process.
 pub struct Node {
     pub process: Peer,
@@ -56,9 +63,9 @@ impl Node {
         Counts::of(self.process.pid()).get(name)
     }
 
-    pub fn set_unplugged(&self, is_unplugged: bool) {
+    pub fn set_cable(&self, cable: Cable) {
         let file = format!("/proc/{}/card_unplugged", self.process.pid());
-        std::fs::write(file, u8::from(is_unplugged).to_string()).expect("the card has this file");
+        std::fs::write(file, (cable as u8).to_string()).expect("the card has this file");
     }
 
     pub fn page(&self, path: &str) -> String {

@@ -21,7 +21,7 @@ pub enum Sign {
     Unreachable,
     /// Its process runs, so it would answer the PING if the path worked.
     Runs,
-    /// Only its kernel answers.
+    /// Only its kernel answers, or its RDMA card has acknowledged the PING.
     Paused,
 }
 

@@ -103,7 +103,7 @@ impl Conn {
         if let Some(id) = core.proto.on_time(io.now, link.is_paused())? {
             link.ping(core, io, id)?;
         }
-        link.look_at_peer(core, io.now)
+        link.look_at_peer(core, io)
     }
 }
 

@@ -1,13 +1,10 @@
 //! Asks the sockets of a silent peer whether it is paused or lost. `proto/pause.rs` judges the answers.
 
-use std::{
-    sync::atomic::Ordering::Relaxed,
-    time::{Duration, Instant},
-};
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use crate::{
     Result,
-    link::{Link, core::ConnCore},
+    link::{Link, core::ConnCore, io::Io},
     proto::{connection::PROBE, hello::Message, pause::Sign},
     tcp::Stream,
 };
@@ -17,9 +14,10 @@ impl Link {
     ///
     /// # Errors
     /// The peer is given up.
-    pub(crate) fn look_at_peer(&mut self, core: &mut ConnCore, now: Instant) -> Result<()> {
+    pub(crate) fn look_at_peer(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        let now = io.now;
         if let Some(step) = core.proto.look_due(now) {
-            let sign = self.sign(core, step)?;
+            let sign = self.sign(core, io, step)?;
             let is_fetching = matches!(self, Self::Ucx(link) if link.fetches > 0);
             core.proto.on_look(now, sign, is_fetching || !core.queue.is_empty() || self.all_sent().is_none())?;
         }
@@ -27,12 +25,14 @@ impl Link {
         Ok(())
     }
 
-    fn sign(&mut self, core: &mut ConnCore, step: Duration) -> Result<Sign> {
+    fn sign(&mut self, core: &mut ConnCore, io: &mut Io, step: Duration) -> Result<Sign> {
         Ok(match self {
             Self::Tcp(link) => core.sign_of_kernel(&link.stream, step),
             Self::Ucx(link) if core.proto.begin_probe() => {
                 link.say(&Message::Ping(PROBE))?;
-                Sign::Runs
+                // If its card has acknowledged the PING, the path works. The PONG then waits behind the messages of other peers.
+                let has_path = io.worker_of(link.ep).is_some_and(|worker| worker.is_acknowledged(link.ep));
+                if has_path { Sign::Paused } else { Sign::Runs }
             }
             Self::Ucx(link) => core.sign_of_kernel(&link.stream, step),
             // The kernel closes the Unix socket of a process that has ended.

@@ -380,6 +380,25 @@ impl Worker {
         slot.settling.get() == 0
     }
 
+    /// Returns true if an endpoint has only RC, and the peer's card has acknowledged all that it has sent. Otherwise this asks for
+    /// the missing acknowledgements, so a later call may succeed.
+    pub(crate) fn is_acknowledged(&self, id: EndpointId) -> bool {
+        let core = self.core();
+        let Ok(Target { ep, .. }) = core.endpoints.borrow().target(id) else { return false };
+        if !self.lanes(ep).split('+').all(|lane| lane.starts_with("rc_")) {
+            return false;
+        }
+
+        // SAFETY: a live endpoint, and zero is valid for the parameters. The request has no callback, and UCX releases it at its end.
+        unsafe {
+            let request = core.ucx.ucp_ep_flush_nbx(ep, &mem::zeroed());
+            if sys::UCS_PTR_IS_PTR(request) {
+                core.ucx.ucp_request_free(request);
+            }
+            request.is_null()
+        }
+    }
+
     /// Whether the worker can take new connections, because not too many endpoints wait to be closed.
     pub(crate) fn has_room(&self) -> bool {
         self.core().closing.get() < MAX_CLOSING

@@ -127,6 +127,11 @@ impl Queues {
         let all = all.into_iter().chain(has_mlx5.then_some(("RC_TX_MAX_BB", lengths.sends)));
         self.ours.extend(all.map(|(name, value)| (name.to_owned(), value.to_string())));
         self.lengths = Some(lengths);
+
+        // Otherwise UCX takes the completions of sends only when nothing arrives, so a flood keeps all queue pairs full.
+        if !user.keys().any(|name| name.ends_with("TX_POLL_ALWAYS")) {
+            self.ours.push(("RC_TX_POLL_ALWAYS".into(), "y".into()));
+        }
     }
 
     /// What connections with so many queue `pairs` cost, if `resources` have RC. Those are as for [`worker_size`](Self::worker_size),
