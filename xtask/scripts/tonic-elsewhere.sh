@@ -4,6 +4,8 @@ set -eu
 cd "$(dirname "$0")/../.."
 export RUSTC="$PWD/target/tools/rust-foreign/bin/rustc" CARGO_TARGET_DIR=target/foreign
 cargo=target/tools/rust-foreign/bin/cargo
+# In CI, that is the clippy of another compiler, which lacks these targets.
+unset RUSTC_WORKSPACE_WRAPPER
 
 for target in aarch64-apple-darwin x86_64-pc-windows-msvc; do
     echo "tonic: $target"
