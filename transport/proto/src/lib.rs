@@ -30,7 +30,12 @@
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), forbid(clippy::disallowed_methods))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "only the clock makes a first `Instant`"))]
-#![allow(missing_docs, clippy::new_without_default, reason = "most items are `pub` only for the transport")]
+#![allow(
+    missing_docs,
+    clippy::new_without_default,
+    rustdoc::private_intra_doc_links,
+    reason = "most items are `pub` only for the transport"
+)]
 
 #[doc(hidden)]
 pub mod __private;

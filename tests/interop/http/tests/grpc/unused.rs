@@ -8,7 +8,7 @@ const PLAIN: &str = "anyhow async-task atomic-waker bitflags block-buffer bytes 
     futures-core futures-sink getrandom hmac hybrid-array itertools libc libloading linux-raw-sys \
     log lz4_flex md-5 memchr mio once_cell pin-project-lite proc-macro2 prost prost-derive prost-types \
     quote rustc-hash rustix sha2 slab snap socket2 syn thiserror thiserror-impl tokio tracing \
-    tracing-attributes tracing-core typenum ucrpc ucrpc-rpc ucrpc-transport ucrpc-ucx-sys \
+    tracing-attributes tracing-core typenum ucrpc ucrpc-proto ucrpc-rpc ucrpc-transport ucrpc-ucx-sys \
     unicode-ident zlib-rs";
 /// What health checks and pages add.
 const PAGES: &str = "http http-body http-body-util httparse httpdate hyper itoa smallvec ucrpc-http";
