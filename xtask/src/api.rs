@@ -159,7 +159,24 @@ fn not_checked(other: &str) -> ExitCode {
 fn list(json: &Path) -> Result<String, String> {
     let api = public_api::Builder::from_rustdoc_json(json).omit_blanket_impls(true).build();
     let api = api.map_err(|e| format!("{}: {e}", json.display()))?;
-    Ok(api.items().map(|item| item.to_string()).filter(|line| is_told(line)).map(|line| line + "\n").collect())
+
+    let mut list = String::new();
+    let mut is_private_impl = false;
+    for line in api.items().map(|item| with_public_paths(item.to_string())) {
+        // A method's line does not name its trait, but follows the line that does.
+        if !line.starts_with("pub fn") {
+            is_private_impl = line.starts_with("impl ucrpc_proto::__private");
+        }
+        if is_told(&line) && !is_private_impl {
+            list.extend([&line, "\n"]);
+        }
+    }
+    Ok(list)
+}
+
+/// `public-api` names the error types by their second path, beside their private extension traits.
+fn with_public_paths(line: String) -> String {
+    if line.contains("Ext") { line } else { line.replace("ucrpc_proto::__private::error::", "ucrpc_proto::") }
 }
 
 /// Whether a line tells something new. Methods of these traits follow from the line with the trait, and the names of UCX
