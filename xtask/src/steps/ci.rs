@@ -103,12 +103,17 @@ pub(super) const STEPS: &[Step] = &[
              cargo xtask card --connectx prlimit --memlock=1073741824 \
              cargo test --workspace --test contract --test rpc --no-fail-fast -- --test-threads=$((2*$(nproc)))",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
-             sh -ec 'for cases in costs/heap_ keys/ with_seed_1; do cargo test --workspace --test verbs -- $cases; done'",
+             cargo test --workspace --test verbs -- costs/heap_",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- keys/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- with_seed_1",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt any-device/a_paused",
         ],
         long_adds: &[
-            "cargo xtask card --connectx \
-             sh -ec 'for cases in costs/ keys/ silent/; do cargo test --workspace --test verbs -- $cases; done'",
+            "cargo xtask card --connectx cargo test --workspace --test verbs -- costs/",
+            "cargo xtask card --connectx cargo test --workspace --test verbs -- keys/",
+            "cargo xtask card --connectx cargo test --workspace --test verbs -- silent/",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt",
         ],
         ..STEP
