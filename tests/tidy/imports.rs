@@ -119,7 +119,7 @@ impl Imports {
         self.files.get_key_value(&at).map(|(module, _)| module)
     }
 
-    /// Whether the name comes from `ucrpc-proto`, perhaps through other files.
+    /// Returns true if the import comes from `ucrpc-proto`, directly or through re-exports.
     fn is_of_proto(&self, import: &Use) -> bool {
         let Some((name, module)) = import.path.split_last() else { return false };
         let mut there = self.files.get(module).into_iter().flat_map(|file| &file.uses);

@@ -174,7 +174,7 @@ fn list(json: &Path) -> Result<String, String> {
     Ok(list)
 }
 
-/// `public-api` names the error types by their second path, beside their private extension traits.
+/// Restores the public paths of the error types, which `public-api` lists under `__private`. Their extension traits stay private.
 fn with_public_paths(line: String) -> String {
     if line.contains("Ext") { line } else { line.replace("ucrpc_proto::__private::error::", "ucrpc_proto::") }
 }

@@ -227,7 +227,7 @@ impl FallbackReason {
 
 /// The methods of [`ErrorKind`] that are not public.
 pub trait ErrorKindExt {
-    /// Whether one side closed the connection on purpose, so that nothing has failed.
+    /// Returns true for a deliberate close by either side.
     fn is_orderly(&self) -> bool;
 }
 

@@ -48,7 +48,7 @@ enum Held {
     Landing(Landing),
 }
 
-/// Whether the peer has to ring for a frame.
+/// Says if the peer must wake this side when it sends a frame.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ringing {
     Unasked,

@@ -120,7 +120,7 @@ impl Acks {
         })
     }
 
-    /// Whether the peer's silence counts. While its window is closed, the kernel's packets are up to two minutes apart. One of them may
+    /// Decides if silence is a failure. While the peer's window is closed, the kernel's packets are up to two minutes apart. One of them may
     /// be lost, so it takes two without an answer.
     fn is_owed(&self) -> bool {
         let last_interval = match self.rto {

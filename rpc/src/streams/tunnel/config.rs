@@ -29,7 +29,7 @@ pub struct Pings {
     pub interval: Duration,
     /// How long an answer may take.
     pub timeout: Duration,
-    /// Whether a connection without calls is tested too.
+    /// If true, the keepalive also checks idle connections.
     pub while_idle: bool,
 }
 
