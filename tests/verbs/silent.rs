@@ -95,7 +95,9 @@ fn draw_peers(seed: u64) {
     rng.shuffle(&mut fates);
     let mut survivors = Vec::new();
     for fate in fates {
-        let (mut peer, is_client, connections) = (Node::start(256), rng.bool(), rng.usize(6..20));
+        let mut peer = Node::start(256);
+        let is_client = rng.bool();
+        let connections = rng.usize(6..20);
         eprintln!("{fate:?}, with {connections} connections; is a client: {is_client}");
         if is_client {
             connect(&mut peer, &to_hub, connections);

@@ -88,7 +88,9 @@ impl Mapping {
     /// Call this before dispatchers share the mapping. On NVIDIA's cards, UCX may make a second key when it first packs one, and
     /// takes no lock for that.
     pub(super) fn make_keys(&self) {
-        let (ucx, mut packed, mut len) = (self.mapper.ucx, ptr::null_mut(), 0);
+        let ucx = self.mapper.ucx;
+        let mut packed = ptr::null_mut();
+        let mut len = 0;
         // SAFETY: a live mapping of this context, and places to write to. The buffer is released once.
         unsafe {
             if ucx.ucp_rkey_pack(self.mapper.context, self.memh, &mut packed, &mut len) == sys::ucs_status_t::UCS_OK {

@@ -43,7 +43,9 @@ fn fill(rng: &mut Rng, lengths: Lengths, pairs: u64, connections: u64) -> (i64, 
 fn full_queue_pairs_fit_into_their_worker_and_its_reservation() {
     for seed in 0..crate::tests::scaled(100, 2000) {
         let mut rng = Rng::with_seed(seed);
-        let (locked, dispatchers, pairs) = ((rng.u64(16..32) * MIB) << rng.u8(..9), rng.u64(1..70), rng.u64(1..=4));
+        let locked = (rng.u64(16..32) * MIB) << rng.u8(..9);
+        let dispatchers = rng.u64(1..70);
+        let pairs = rng.u64(1..=4);
         let lengths = Lengths::choose(Resources { pairs, ..resources(Some(locked), dispatchers) });
         let mut account =
             Account::new(Costs { lengths: Some(lengths), pairs, ring: 4096, buffers: BUFFERS, copies: 1 });

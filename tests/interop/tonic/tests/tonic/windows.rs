@@ -47,7 +47,9 @@ impl Unread {
     }
 
     async fn add(&mut self, bytes: usize) {
-        let (written, note, count) = (self.written.clone(), sized(MESSAGE), bytes / MESSAGE);
+        let written = self.written.clone();
+        let note = sized(MESSAGE);
+        let count = bytes / MESSAGE;
         let notes = stream::iter(0..count).map(move |number| {
             written.fetch_add(MESSAGE, SeqCst);
             Note { text: number.to_string(), ..note.clone() }
