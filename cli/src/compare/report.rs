@@ -22,6 +22,9 @@ use crate::{
 
 /// From this load average on, others use the machine.
 const BUSY_MACHINE: f64 = 0.7;
+/// A ratio that differs from the quotient of its row's figures by more than this factor gets a mark.
+const RATIO_TOLERANCE: f64 = 1.1;
+const NOISY: char = '?';
 /// The files of the charts in a report.
 const CHART: &str = "transports.svg";
 const SWEEP_CHART: &str = "threshold.svg";
@@ -213,6 +216,9 @@ fn transports(results: &Results) -> Section {
     for CandidateResult { of, transport, baseline, .. } in results.candidates.iter().filter(|it| !it.cases.is_empty()) {
         lines.push(format!("{}: runs over {transport}; baseline: {baseline}", of.name));
     }
+    if rows.iter().flatten().any(|cell| cell.ends_with(NOISY)) {
+        lines.push(format!("{NOISY}: the rounds were noisy, so the median of their ratios disagrees with the row"));
+    }
     lines.extend(results.notes.iter().map(|note| format!("note: {note}")));
     Section { title: "Transports", chart: Some(CHART), table: Some(out::table(&head, &rows, 2)), lines }
 }
@@ -220,11 +226,21 @@ fn transports(results: &Results) -> Section {
 fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
     let cells = COLUMNS.map(|(_, _, values)| match (values.sample(candidate, size).median(), values) {
         (None, _) => "-".to_owned(),
-        (Some(ratio), Values::Ratio(..)) => format!("{ratio:.2}"),
+        (Some(ratio), Values::Ratio(figure, to)) => {
+            let median = |figure, by| candidate.sample(size, figure, by).median().unwrap_or(f64::NAN);
+            ratio_cell(ratio, median(figure, By::Ucrpc) / median(to, By::Baseline))
+        }
         (Some(rate), Values::Of(Figure::RpcRate, _)) => rate_name(rate),
         (Some(value), Values::Of(..)) => number(value),
     });
     [candidate.of.name.clone(), size_name(size)].into_iter().chain(cells).collect()
+}
+
+/// Marks the median of the ratios if it is far from the `quotient` of the medians, or names another winner.
+fn ratio_cell(ratio: f64, quotient: f64) -> String {
+    let is_near = (1.0 / RATIO_TOLERANCE..=RATIO_TOLERANCE).contains(&(ratio / quotient));
+    let has_same_winner = (ratio - 1.0) * (quotient - 1.0) >= 0.0;
+    if is_near && has_same_winner { format!("{ratio:.2}") } else { format!("{ratio:.2}{NOISY}") }
 }
 
 /// A line for each transport and size, for the sweep, for each host, and for each note.
@@ -267,4 +283,17 @@ pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
     }
     let subject = head.server.as_deref().unwrap_or("messages of the transport");
     draw_panels(file, &format!("ucrpc perf compare: {subject}"), &head.in_short(), &panels)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ratio_cell;
+
+    #[test]
+    fn a_ratio_that_contradicts_its_row_has_a_mark() {
+        assert_eq!(ratio_cell(1.36, 60.0 / 46.0), "1.36");
+        assert_eq!(ratio_cell(1.36, 7635.0 / 46.0), "1.36?");
+        assert_eq!(ratio_cell(0.5, 0.4), "0.50?");
+        assert_eq!(ratio_cell(0.98, 1.02), "0.98?");
+    }
 }
