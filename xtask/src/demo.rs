@@ -1,47 +1,96 @@
-//! `cargo xtask demo`: builds the command line tool and compares the transports of this machine.
+//! `cargo xtask demo`: finds a card for the program in `demo/`, and runs it. With options, it compares all transports instead.
 
-use std::process::ExitCode;
+use std::{
+    path::PathBuf,
+    process::{Command, ExitCode},
+};
 
 use crate::{
+    card,
     install::install,
-    need::{ANY_UCX, UCX_UTILS},
+    need::{ANY_UCX, UCX_UTILS, VERBS_UCX},
+    rdma_report::has_active_port,
     run::{self, Mode},
     shell::command,
+    verbs,
     workspace::root,
 };
 
-/// Builds only what `ucrpc perf` needs.
-const BUILD: &str = "cargo build --profile demo -p ucrpc-cli --no-default-features --target-dir target";
-
-/// On a busy machine, the rounds would take minutes. This leaves time for the last measurement to end within one.
-const TIME_LIMIT: &str = "--time-limit=50";
+const NO_VERBS: &str = "RDMA needs a UCX with verbs, and their headers: apt-get install libucx0 libibverbs-dev. \
+                        If UCRPC_UCX_LIBRARY is set, it must name such a UCX.";
 
 /// Arguments of `cargo xtask demo`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Does not download UCX if it is missing
+    /// Does not download UCX or the headers of libibverbs
     #[arg(long)]
     no_install: bool,
-    /// Further options of `ucrpc perf compare`, for example: -- --size 64,4k,1M --svg compare.svg
+    /// Uses the simulated RDMA card, even if this host has a real one
+    #[arg(long, conflicts_with = "more")]
+    simulate: bool,
+    /// The tests pass their own build of the program
+    #[arg(long, hide = true, conflicts_with = "more")]
+    program: Option<PathBuf>,
+    /// Runs `ucrpc perf compare --quick` with these options instead, for example: -- --size 64,4k,1M --svg compare.svg
     #[arg(last = true)]
     more: Vec<String>,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
+    if args.more.is_empty() { move_files(args) } else { compare(args) }
+}
+
+fn move_files(args: &Args) -> Result<ExitCode, String> {
+    let is_real = !args.simulate && has_active_port();
+    let needs = if is_real { &[VERBS_UCX] } else { card::NEEDS };
+    if !args.no_install {
+        install(needs);
+    }
+
+    let mut demo = match &args.program {
+        Some(program) => command(program),
+        None => build("-p demo", "demo")?,
+    };
+    if needs.iter().any(|need| !need.is_met()) {
+        demo.args(["missing", NO_VERBS]);
+    } else if is_real {
+        demo.arg("real").envs(verbs::variables());
+    } else {
+        let xtask = std::env::current_exe().map_err(|e| format!("cannot find xtask: {e}"))?;
+        // Under this limit, UCX's queues are small, and it starts much faster.
+        demo.arg("simulated").arg(xtask).args(["card", "--no-install", "prlimit", "--memlock=1073741824"]);
+    }
+
+    println!();
+    let code = exit_code(&mut demo)?;
+    println!("\nFor throughput, more transports and their baselines, run `cargo xtask demo -- --size 64,4k,1M`.");
+    Ok(code)
+}
+
+fn compare(args: &Args) -> Result<ExitCode, String> {
     if !args.no_install {
         install(&[ANY_UCX]);
     }
-    run::lines(&[BUILD], Mode::Foreground).map_err(|_| "ucrpc does not build")?;
+    // This builds only what `ucrpc perf` needs.
+    let mut ucrpc = build("-p ucrpc-cli --no-default-features", "ucrpc")?;
 
-    // Options may ask for more work.
-    let options = if args.more.is_empty() { vec![TIME_LIMIT.to_owned()] } else { args.more.clone() };
-    println!("\n$ ucrpc perf compare --quick {}", options.join(" "));
-    let mut command = command(root().join("target/demo/ucrpc"));
-    let status = command.args(["perf", "compare", "--quick"]).args(options).status();
-    let status = status.map_err(|e| format!("cannot start ucrpc: {e}"))?;
+    println!("\n$ ucrpc perf compare --quick {}", args.more.join(" "));
+    let code = exit_code(ucrpc.args(["perf", "compare", "--quick"]).args(&args.more))?;
     for need in [ANY_UCX, UCX_UTILS].into_iter().filter(|need| !need.is_met()) {
         println!("\nfor more figures: {}", need.remedy());
     }
     println!("\nfor figures to publish, run `cargo install --path cli`, and `ucrpc perf compare` without --quick");
+    Ok(code)
+}
+
+/// Builds with these options of cargo, and returns the command that runs the program.
+fn build(options: &str, program: &str) -> Result<Command, String> {
+    let line = format!("cargo build --profile demo {options} --target-dir target");
+    run::lines(&[&line], Mode::Foreground).map_err(|_| format!("{program} does not build"))?;
+    Ok(command(root().join("target/demo").join(program)))
+}
+
+fn exit_code(command: &mut Command) -> Result<ExitCode, String> {
+    let status = command.status().map_err(|e| format!("cannot start {:?}: {e}", command.get_program()))?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

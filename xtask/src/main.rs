@@ -1,4 +1,4 @@
-//! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
+//! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` moves files over each transport,
 //! `cargo xtask card` and `rdma-vm` run a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
 //! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, `cargo xtask book` builds the manual,
 //! `cargo xtask rdma-report` tests an RDMA device, and `cargo xtask dist` makes a release.
@@ -49,7 +49,7 @@ enum Command {
     Test(test::Args),
     /// Runs each matching test 50 times while its threads pause at seeded places, to find those that fail now and then
     Stress(stress::Args),
-    /// Compares TCP, Unix sockets and UCX with baselines, and prints a table (ucrpc perf compare)
+    /// Moves files over TCP, shared memory and RDMA, shows the fallback to TCP, and prints latencies
     Demo(demo::Args),
     /// Runs a command on a simulated RDMA card, at native speed and without root
     ///

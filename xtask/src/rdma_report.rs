@@ -29,6 +29,10 @@ pub(crate) struct Args {
     filter: Option<String>,
 }
 
+pub(crate) fn has_active_port() -> bool {
+    Port::choose(None).is_ok()
+}
+
 fn cargo_test(program: &str, port: &Port) -> Command {
     let mut cargo = command("cargo");
     cargo.current_dir(root()).args(["test", "--workspace", "--test", program, "--"]);
