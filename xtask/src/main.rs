@@ -17,6 +17,7 @@ mod demo;
 mod dist;
 mod filters;
 mod install;
+mod lean;
 mod need;
 mod rdma_report;
 mod rdma_vm;

@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     install::install,
+    lean,
     need::{self, Need},
     report,
     run::{self, Fault, Mode},
@@ -69,6 +70,10 @@ impl Args {
         steps::TIERS.iter().filter(|(tier, _)| is_chosen(*tier)).flat_map(|(_, steps)| *steps).collect()
     }
 
+    fn is_default_tier(&self) -> bool {
+        self.steps.is_empty() && !(self.quick || self.ci || self.all || self.rdma)
+    }
+
     fn is_long(&self) -> bool {
         self.all || self.rdma || !(self.steps.is_empty() || self.ci)
     }
@@ -103,6 +108,10 @@ struct Built {
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
+    if args.is_default_tier() {
+        lean::restart_if_fresh()?;
+    }
+
     let started = Instant::now();
     let steps = args.chosen();
     if !args.no_install {

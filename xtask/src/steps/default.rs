@@ -1,4 +1,6 @@
 //! The steps of plain `cargo xtask test`. They share one debug build, and take at most ten minutes on two cores with it.
+//!
+//! The libraries of the released programs have no tests, but `--lib` and `--doc` would each build them. The step `suites` checks them.
 
 use super::step::{Long, STEP, Step};
 use crate::{card, need::ANY_UCX};
@@ -10,20 +12,25 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "build",
         about: "the libraries and the tests of this tier build",
-        lines: &["cargo test --workspace --lib --test contract --test rpc --test manual --no-run"],
+        lines: &[
+            "cargo test --workspace --exclude 'released*' --lib --test contract --test rpc --test manual --no-run",
+        ],
         ..STEP
     },
     Step {
         name: "unit",
         about: "the unit tests of the libraries",
-        lines: &["cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
+        lines: &["cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- --skip=ucx::"],
         long_adds: &[PROGRAMS_UNIT_TESTS],
         ..STEP
     },
     Step {
         name: "doctests",
         about: "the examples in the API documentation and in the manual",
-        lines: &["cargo test --workspace --doc --no-fail-fast", "cargo test --workspace --test manual"],
+        lines: &[
+            "cargo test --workspace --exclude 'released*' --doc --no-fail-fast",
+            "cargo test --workspace --test manual",
+        ],
         ..STEP
     },
     Step {
@@ -39,7 +46,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the unit tests of UCX, and the RPC suite over its shared-memory lane; in the long form, also the contract",
         needs: &[ANY_UCX],
         lines: &[
-            "cargo test --workspace --lib --no-fail-fast -- ucx::",
+            "cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- ucx::",
             "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
         long_adds: &["UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract"],
