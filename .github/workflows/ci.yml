@@ -58,7 +58,8 @@ jobs:
       - if: matrix.part == 'rest'
         run: |
           apt-get update
-          cargo xtask test --ci docs features instructions msrv tunnel
+          cargo xtask test --ci docs features instructions tunnel
+          cargo xtask test msrv
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
       - if: matrix.part == 'main' && github.event_name == 'schedule'

@@ -32,7 +32,7 @@ pub use network::{GroupNetwork, Network, PeerNetwork};
 pub use openraft;
 pub use redirect::{not_leader, redirect_read, redirect_write};
 pub use snapshot::{Pieces, SnapshotData};
-#[cfg(fuzzing)]
+#[cfg(any(fuzzing, test))]
 pub use wire::fuzz;
 
 /// For ucblk. This is not public API.

@@ -147,7 +147,7 @@ pub(crate) fn decode_append<C: RaftTypeConfig, K: Codec>(
 }
 
 /// Reads `data` as a call of `Append`, with itself as the attachment. What is accepted must come back equal after another round trip.
-#[cfg(fuzzing)]
+#[cfg(any(fuzzing, test))]
 pub fn fuzz(data: &[u8]) {
     use crate::codec::Postcard;
 

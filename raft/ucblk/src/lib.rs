@@ -14,8 +14,8 @@ mod pending;
 mod store;
 mod types;
 
-/// What `raft/fuzz` calls.
-#[cfg(fuzzing)]
+/// What `raft/fuzz` calls. The unit tests compile it too, so that CI notices when it breaks.
+#[cfg(any(fuzzing, test))]
 pub fn fuzz(data: &[u8]) {
     store::fuzz::fuzz(data);
     if let ucrpc::transport::framing::Cut::Frame { head, .. } = node::pages::cut(data, b"token") {

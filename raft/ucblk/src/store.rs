@@ -6,7 +6,7 @@ pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod folder;
 pub(crate) mod frozen;
-#[cfg(fuzzing)]
+#[cfg(any(fuzzing, test))]
 pub(crate) mod fuzz;
 pub(crate) mod image;
 pub(crate) mod log;

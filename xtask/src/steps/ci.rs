@@ -6,7 +6,7 @@ use super::{
 };
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
-    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, TORCH, UCX,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, TORCH, UCX,
     UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
 };
 
@@ -20,7 +20,7 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --no-run",
             PROGRAMS_UNIT_TESTS,
             "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract -- --test-threads=$((2*$(nproc)))",
-            // Most cases wait, so more run than there are cores. The step `msrv` builds the programs outside the workspace.
+            // Most cases wait, so more run than there are cores. The long form of `msrv` builds the programs outside the workspace.
             "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- \
              --test-threads=$((2*$(nproc))) --skip=the_programs_",
             "cargo test --workspace --test compare_hosts -- --ignored",
@@ -35,7 +35,9 @@ pub(super) const STEPS: &[Step] = &[
         name: "no-ucx",
         about: "the examples in the documentation with UCX switched off; in the long form, also the unit tests",
         lines: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src"],
-        long_adds: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
+        long_adds: &[
+            "UCRPC_UCX_LIBRARY=none cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- --skip=ucx::",
+        ],
         ..STEP
     },
     Step {
@@ -66,17 +68,18 @@ pub(super) const STEPS: &[Step] = &[
         about: "connections between processes of different users",
         needs: &[UCX, ROOT],
         lines: &[
-            "cargo test --workspace --lib -- --ignored another_user_is_refused_or_copied_from",
+            "cargo test --workspace --exclude 'released*' --lib -- --ignored another_user_is_refused_or_copied_from",
             "cargo test --workspace --test two_process -- --ignored root/",
         ],
         ..STEP
     },
     Step {
         name: "verbs",
-        about: "on the simulated card: costs, paths, ucrpc fabric, tonic, the generated conversations, and the newest UCX",
+        about: "on the simulated card: costs, paths, the demo, ucrpc fabric, tonic, the generated conversations, and the newest UCX",
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "cargo xtask card cargo test --workspace --test verbs",
+            "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             // These have the default deadlines for handshakes. Under the limit, UCX starts quickly enough on a busy machine too.
@@ -86,6 +89,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         long: Long::Runs(&[
             "cargo xtask card cargo test --workspace --test verbs",
+            "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored",
             "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
@@ -254,6 +258,27 @@ pub(super) const STEPS: &[Step] = &[
                    --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
                    --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
         ],
+        ..STEP
+    },
+    Step {
+        name: "msrv",
+        about: "the oldest supported Rust compiles the libraries and the tool; the long form builds their packages as a \
+                registry would have them, and runs the tool and the README's program",
+        needs: &[OLD_RUST],
+        builds: &["sh xtask/scripts/msrv.sh"],
+        long_adds: &[
+            "sh xtask/scripts/package.sh",
+            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
+             cargo test --workspace --test outside",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "fuzz",
+        about: "the fuzz targets build; in the long form, each runs under AddressSanitizer for a minute",
+        needs: &[CXX],
+        lines: &["sh xtask/scripts/fuzz.sh build"],
+        long: Long::Runs(&["sh xtask/scripts/fuzz.sh 60"]),
         ..STEP
     },
 ];

@@ -37,21 +37,6 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "msrv",
-        about: "the oldest supported Rust builds all packages as a registry would have them, and runs the tool and the \
-                README's program",
-        needs: &[OLD_RUST],
-        builds: &[
-            "sh xtask/scripts/package.sh",
-            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
-             cargo test --workspace --test outside -- the_programs_build",
-            "RUSTC=target/tools/rust/bin/rustc target/tools/rust/bin/cargo check --locked --target-dir target/msrv -p xtask",
-        ],
-        lines: &["UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
-                  cargo test --workspace --test outside"],
-        ..STEP
-    },
-    Step {
         name: "tunnel",
         about: "programs that know nothing of ucrpc, through ucrpc tunnel",
         needs: &[UCX, REDIS, IPERF, POSTGRES],
@@ -253,13 +238,6 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract",
         ],
-        ..STEP
-    },
-    Step {
-        name: "fuzz",
-        about: "each fuzz target under AddressSanitizer, for a minute",
-        needs: &[CXX],
-        lines: &["sh xtask/scripts/fuzz.sh 60"],
         ..STEP
     },
     Step {
