@@ -26,10 +26,9 @@ pub(crate) mod overdue;
 mod rings;
 pub(crate) mod run;
 mod sleep;
-mod spin;
 pub(crate) mod tasks;
 pub(crate) mod tokio;
 mod workers;
 
 pub(crate) use ucrpc_proto::__private::idle;
-use ucrpc_proto::__private::{overtime, wait};
+use ucrpc_proto::__private::{spin, wait};

@@ -23,7 +23,6 @@ export! {
     liveness
     negotiate
     order
-    overtime
     part
     pause
     places
@@ -33,6 +32,7 @@ export! {
     shares
     silence
     spare
+    spin
     unfinished
     wait
 }

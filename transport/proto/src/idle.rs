@@ -2,7 +2,7 @@
 //!
 //! Spinning must prove that it pays. Where client and server share a core, each of them spins while the other one waits for that
 //! core. So after a few waits in a row that spun for nothing, a pause begins, in which waits do not spin. After it, a single miss
-//! begins a longer one.
+//! begins a longer one. `recovery.rs` keeps the pauses of two sides from causing each other.
 
 /// After this many misses in a row, a pause begins.
 pub const MISSES: u32 = 4;

@@ -25,7 +25,7 @@
 //! | `lifecycle` | closing without losing what was sent |
 //! | `shares` | what each connection may hold of a UCX worker |
 //! | `retry` | when a channel tries a better transport again |
-//! | `wait`, `idle`, `overtime` | when a waiting thread spins, and when it sleeps |
+//! | `wait`, `spin`, `idle`, `overtime`, `recovery` | when a waiting thread spins, and when it sleeps |
 //! | `queue` | the queues between threads |
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), forbid(clippy::disallowed_methods))]
@@ -62,11 +62,13 @@ mod places;
 #[allow(unsafe_code, reason = "lock-free nodes")]
 mod queue;
 mod rails;
+mod recovery;
 mod retry;
 mod shares;
 mod silence;
 #[allow(unsafe_code, reason = "memory that is used again")]
 mod spare;
+mod spin;
 mod text;
 mod unfinished;
 mod violation;

@@ -17,7 +17,7 @@ const BYTES_PER_US: usize = 12_500;
 
 /// What becomes of a wait that has used up its budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     Spin,
     /// The wait ends next to a running transfer, which does not show whether spinning pays for other waits.
     Excused,
@@ -25,7 +25,7 @@ pub enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub struct Overtime {
+pub(crate) struct Overtime {
     /// What the current wait has got.
     granted: Option<Duration>,
     /// Overtime has pauses of its own.
@@ -36,7 +36,7 @@ impl Overtime {
     /// Judges a wait that has spun for `waited`, which is at least its `budget`. `new_bytes` returns the bytes in flight that no
     /// earlier wait has asked for.
     #[cold]
-    pub fn judge(&mut self, waited: Duration, budget: Duration, new_bytes: impl FnOnce() -> usize) -> Verdict {
+    pub(crate) fn judge(&mut self, waited: Duration, budget: Duration, new_bytes: impl FnOnce() -> usize) -> Verdict {
         let granted = match self.granted {
             Some(granted) => granted,
             None => {
@@ -67,7 +67,7 @@ impl Overtime {
 
     /// Notes that work has ended the current wait.
     #[inline]
-    pub fn found_work(&mut self) {
+    pub(crate) fn found_work(&mut self) {
         if self.granted.take().is_some() {
             self.backoff.note(true);
         }
@@ -75,7 +75,7 @@ impl Overtime {
 
     /// Ends the current wait without judging it.
     #[inline]
-    pub fn end(&mut self) {
+    pub(crate) fn end(&mut self) {
         self.granted = None;
     }
 }

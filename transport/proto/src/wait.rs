@@ -30,14 +30,15 @@ use std::{
 use self::burst::Burst;
 use super::{
     idle::{OF_CALLERS, SpinPolicy},
-    overtime::{Overtime, Verdict},
+    overtime::Verdict,
+    recovery::Recovery,
 };
 use crate::queue::handover::{Completed, Outcome};
 
 /// The thread takes its loop back between one and two of these after the last caller has run it.
 const LEASE: Duration = Duration::from_millis(1);
 
-/// How long a caller that has work, or spins in overtime, goes on before the other tasks of its thread get their turn.
+/// How long a caller that has work, or spins beyond its budget, goes on before the other tasks of its thread get their turn.
 const TIME_SLICE: Duration = Duration::from_micros(25);
 
 /// A lone caller spins for this long before it first offers its core. Most answers over shared memory are there by then.
@@ -219,7 +220,7 @@ pub struct Wait {
     /// The last offer has run another thread.
     shares_core: bool,
     policy: SpinPolicy,
-    overtime: Overtime,
+    recovery: Recovery,
     loss_us: u32,
     /// One [`LEASE`] before the lease ends.
     renew_at: Instant,
@@ -228,8 +229,8 @@ pub struct Wait {
 
 impl Wait {
     pub fn new(now: Instant) -> Self {
-        let (policy, overtime, burst) = Default::default();
-        Self { state: State::Working, shares_core: false, policy, overtime, loss_us: 0, renew_at: now, burst }
+        let (policy, recovery, burst) = Default::default();
+        Self { state: State::Working, shares_core: false, policy, recovery, loss_us: 0, renew_at: now, burst }
     }
 
     /// Returns true if the last turn has found nothing for a caller that still waits.
@@ -254,7 +255,7 @@ impl Wait {
         is_waking
     }
 
-    /// Decides on the next step. Few steps depend on the time, and fewer on the `new_bytes` of [`Overtime::judge`].
+    /// Decides on the next step. Few steps depend on the time, and fewer on the `new_bytes` of [`Recovery::judge`].
     #[inline(always)]
     pub fn next(
         &mut self,
@@ -290,7 +291,7 @@ impl Wait {
         if self.is_spinning() {
             self.state = State::Working;
             self.policy.hit();
-            self.overtime.found_work();
+            self.recovery.found_work();
         }
         self.loss_us = self.loss_us.saturating_sub(SAVED_US);
     }
@@ -308,11 +309,11 @@ impl Wait {
             State::Spinning { since } | State::Offering { since, .. } => (since, now.saturating_duration_since(since)),
         };
         if waited >= run.budget {
-            match self.overtime.judge(waited, run.budget, new_bytes) {
+            match self.recovery.judge(now, waited, run.budget, new_bytes) {
                 Verdict::Spin => {}
                 Verdict::Excused => return self.give_back(None),
                 Verdict::Miss => {
-                    let pause = self.policy.miss(&OF_CALLERS);
+                    let pause = self.policy.miss(&OF_CALLERS).map(|pause| self.recovery.shorten(pause));
                     return self.give_back(pause);
                 }
             }
@@ -340,7 +341,7 @@ impl Wait {
             }
         }
 
-        let is_slice_over = self.overtime.is_granted() && now > run.began + TIME_SLICE;
+        let is_slice_over = self.recovery.is_extended() && now > run.began + TIME_SLICE;
         if run.company != Company::Alone || is_slice_over { Step::Leave(Outcome::Yield) } else { Step::Turn }
     }
 
@@ -353,7 +354,7 @@ impl Wait {
     #[inline]
     pub fn stop_spinning(&mut self) {
         self.state = State::Working;
-        self.overtime.end();
+        self.recovery.end();
     }
 
     /// Notes that nobody has run the loop for so long, although callers waited. Returns the length of a pause, if one begins.

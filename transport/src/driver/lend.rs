@@ -173,7 +173,7 @@ pub(crate) struct Lent {
     was_borrowed: bool,
     host: Option<Waker>,
     host_state: HostState,
-    /// After its last frames, a host that spins had to wait for its worker for longer than it would wait for input.
+    /// After its last frames, a host that spins had to wait for its worker for much longer than it would wait for input.
     has_slow_tasks: bool,
     /// A caller has sent a frame during this sleep of the thread. The next one wakes it, so that a series leaves in batches.
     has_sent_armed: bool,

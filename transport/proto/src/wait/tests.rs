@@ -1,7 +1,7 @@
 //! Runs waits in simulated time, against servers, cards and schedulers that are given or drawn.
 
 use super::*;
-use crate::{idle::MISSES, overtime::MAX_OVERTIME};
+use crate::{idle::MISSES, overtime::MAX_OVERTIME, recovery::LONGEST_WAIT};
 
 const BUDGET: Duration = us(50);
 const MIB: usize = 1 << 20;
@@ -73,6 +73,8 @@ struct World {
     /// The current wait has found a transfer.
     has_transfer: bool,
     has_deferred_wakes: bool,
+    /// A wait has used up its budget, so later ones may belong to a trial.
+    has_been_late: bool,
     misses: u32,
     /// The time of all turns so far.
     busy: Duration,
@@ -92,6 +94,7 @@ impl World {
             idle_since,
             has_transfer,
             has_deferred_wakes,
+            has_been_late: false,
             misses,
             busy,
             offered_after,
@@ -205,9 +208,11 @@ impl World {
     fn check_idle_turn(&mut self, waited: Duration, step: Step) {
         let Step::GiveBack { pause } = step else {
             let overtime = if self.has_transfer { MAX_OVERTIME } else { Duration::ZERO };
-            return assert!(waited < BUDGET + overtime, "it spins after {waited:?}");
+            let limit = if self.has_been_late { LONGEST_WAIT * BUDGET } else { BUDGET + overtime };
+            return assert!(waited < limit, "it spins after {waited:?}");
         };
         assert!(waited >= BUDGET, "it gives up after {waited:?}");
+        self.has_been_late = true;
         self.misses += u32::from(!self.has_transfer);
         assert_eq!(pause > 0, !self.has_transfer && self.misses >= MISSES);
     }
@@ -242,7 +247,7 @@ fn drawn_calls_keep_every_limit() {
 
 #[test]
 fn a_slow_server_makes_spinning_rare_until_it_is_quick_again() {
-    let (mut world, slow, quick) = (World::new(), Call::taking(us(200)), Call::taking(us(10)));
+    let (mut world, slow, quick) = (World::new(), Call::taking(us(500)), Call::taking(us(10)));
     let pauses = [0, 0, 0, 64, 256, 1024, 4096, 16_384, 16_384].map(End::GaveBack);
     assert_eq!(pauses.map(|_| world.call_after_pause(&slow)), pauses);
     assert!(world.busy < 10 * BUDGET);

@@ -27,12 +27,8 @@ use crate::{
 /// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
 const HOST_TURNS: usize = 3;
 
-/// A host waits this many times as long as a caller, so that it outlasts a client which has to wake up. Otherwise two sides that have
-/// paused would keep each other from ever spinning again.
-const PATIENCE: u32 = 4;
-
-/// For the same reason, its pauses have at most so many waits.
-const MAX_PAUSE: u32 = 256;
+/// Tasks are slow if they keep the host from its worker for so many budgets.
+const SLOW_TASKS: u32 = 4;
 
 /// What makes a host run the loop again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,12 +106,11 @@ impl Lent {
 
     /// Runs turns until other tasks should run, or spinning is over.
     fn spin(&mut self, handover: &Handover<Box<Self>>, began: Instant, spin: Duration) -> HostState {
-        let budget = spin.saturating_mul(PATIENCE);
         let was_armed = self.host_state == HostState::Waiting || self.arms_while_serving();
         let mut has_worked = self.host_state != HostState::Waiting;
-        let mut run = Run { began, budget, company: Company::Waiters, is_remote: false };
+        let mut run = Run { began, budget: spin, company: Company::Waiters, is_remote: false };
         if let HostState::Serving { since } = self.host_state {
-            self.has_slow_tasks = began - since > budget;
+            self.has_slow_tasks = began - since > spin.saturating_mul(SLOW_TASKS);
             // The worker has run its tasks, and the answers that leave now are likely to bring the next requests.
             if self.core.borrow().has_queued_work() {
                 run.company = Company::Alone;
@@ -165,7 +160,7 @@ impl Lent {
                 }
                 Step::Leave(_) => return HostState::Spinning,
                 Step::GiveBack { pause } => {
-                    handover.signals().demand.pause(pause.min(MAX_PAUSE));
+                    handover.signals().demand.pause(pause);
                     return HostState::Waiting;
                 }
             }
