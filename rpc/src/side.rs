@@ -31,3 +31,11 @@ pub(crate) const LARGE: u64 = 128 << 10;
 
 /// The same for the frames of a stream, which come in a row. The stream moves when such frames add up to [`LARGE`].
 pub(crate) const LARGE_IN_STREAM: u64 = 32 << 10;
+
+/// Lets the peer's independent calls pass the bodies that an RDMA card is still reading. The server must be one that offers side connections.
+#[inline]
+pub(crate) fn allow_passing(main: &ucrpc_transport::Sender) {
+    if let Some(reads) = ucrpc_transport::__private::card_reads(main) {
+        reads.allow_passing(crate::wire::plain::is_independent);
+    }
+}

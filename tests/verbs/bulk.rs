@@ -185,7 +185,7 @@ async fn stay_on_main() {
 
 /// No handler fetches its body before all have begun, so the bodies behind the window must not wait for it.
 async fn postpone() {
-    const LEN: usize = 256 * KIB;
+    const LEN: usize = 384 * KIB;
 
     let (mut server, client) = start(&[("ON_DEMAND", "1")]).await;
     let [in_region, _] = sources(LEN + CALLERS).await;

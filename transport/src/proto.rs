@@ -60,6 +60,7 @@ pub mod negotiate {
 }
 
 pub mod order {
+    pub(crate) use ucrpc_proto::__private::order::PASSING_FEATURE;
     pub use ucrpc_proto::__private::order::{MAX_WINDOW, OrderError, Reorder};
 }
 

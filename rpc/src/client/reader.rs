@@ -18,7 +18,7 @@ use super::mailbox::Answer;
 use super::send_queue::Lane;
 use crate::alarm::{Alarm, until};
 use crate::call::{Decoded, decode_parts};
-use crate::side::{LARGE, is_control};
+use crate::side::{LARGE, allow_passing, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, is_pushed, split_payload};
 use crate::wire::{Incoming, Layout, Meta, PlainResponse, PlainStreamFrame, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
@@ -321,6 +321,7 @@ impl Conn {
             answers.deliver(self);
             match meta.signal {
                 Signal::Hello if is_control(meta) => {
+                    allow_passing(&self.sender);
                     let (message, _) = split_payload(head.clone(), body, layout);
                     self.streams.sides.iter().for_each(|sides| sides.on_control(message.clone()));
                 }

@@ -1,28 +1,30 @@
-//! Keeps large frames on a main connection over RDMA, and limits how long small frames wait behind them.
+//! Keeps large frames on a main connection over RDMA, within a fixed window.
 //!
-//! A card moves 128 KiB in less time than it takes to hand them to a side connection's thread. But frames arrive in order. So only a
-//! window of large frames is in flight, the others wait at the sender, and small frames pass those.
+//! A card moves 128 KiB in less time than it takes to hand them to a side connection's thread, and small calls pass them at the receiver.
+//! The window only leaves credit and sends for those calls. Further large frames wait at the sender.
 //!
-//! The window covers the latency of the path, and a short time on the wire. It shrinks if the peer reads more slowly than our port
-//! sends, for example because it has many clients. If the peer stops reading, because its handlers postpone their attachments, large
-//! frames take the side connections for a while.
+//! Frames take the side connections if they are very large, if the dispatcher would have much to copy, or if the peer stops reading, for
+//! example because its handlers postpone their attachments.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Beyond the latency of the path, the window has what the port sends in this time.
-const WIRE_TIME: Duration = Duration::from_micros(70);
+/// The window in bytes. A frame may have half as many, and the last one may exceed the window.
+const WINDOW: u64 = 8 << 20;
 
-/// It has at most what the peer has lately read in this time. A peer that wakes up, or works in batches, needs longer than the wire.
-const PEER_TIME: Duration = Duration::from_micros(400);
+/// At a peer of release 0.1.3 or older, small calls wait behind the whole window.
+const ORDERED_WINDOW: u64 = 2 << 20;
 
-/// The window for frames that the dispatcher copies. It copies so many bytes in about [`WIRE_TIME`].
+/// The window in frames. The transport has 48 sends in progress at most.
+const MAX_FRAMES: usize = 40;
+
+/// The window for frames that the dispatcher copies, which takes about 70 us.
 const COPIED_WINDOW: u64 = 768 << 10;
 
-/// A frame is overdue when it has been in flight for this long. So a path with a higher latency gets the side connections.
-const OVERDUE: Duration = Duration::from_millis(1);
+/// A peer that has read nothing for this long has stopped.
+const STOPPED: Duration = Duration::from_millis(50);
 
-/// How long large frames avoid the main connection. It doubles while that is overloaded again within [`RELAPSE`].
+/// How long frames that need a copy avoid the main connection. It doubles while their window is full again within [`RELAPSE`].
 const MIN_DIVERSION: Duration = Duration::from_millis(2);
 const MAX_DIVERSION: Duration = Duration::from_secs(1);
 const RELAPSE: Duration = Duration::from_millis(5);
@@ -39,90 +41,89 @@ pub(super) enum Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Main,
-    /// The window is full. Ask again when a frame has been read, or at [`Pacing::overdue_at`].
+    /// The window is full. Ask again when a frame has been read, or after a while.
     Wait,
     Side,
+}
+
+/// How far the peer has come with all bodies of the connection, in bytes. That includes those which are too short to be paced.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Progress {
+    pub(super) read: u64,
+    pub(super) unread: u64,
 }
 
 /// A frame in flight.
 struct Sent {
     len: u64,
-    at: Instant,
-    /// The bytes that were in flight then, with its own.
-    in_flight: u64,
+    /// It counts as read when [`Progress::read`] has come this far.
+    end: u64,
 }
 
 /// The large frames of one main connection.
 pub(super) struct Pacing {
-    gbit: u16,
     window: u64,
-    /// The shortest time that a frame has been in flight, beyond that on the wire.
-    latency: Option<Duration>,
     /// Oldest first, and the sum of their lengths.
     sent: VecDeque<Sent>,
     in_flight: u64,
+    progress: Progress,
+    /// When the peer was last seen to read, or to have nothing to read.
+    active_at: Instant,
     /// The end and the length of the last diversion.
     diversion: Option<(Instant, Duration)>,
 }
 
-/// The bytes that a port sends in this time.
-fn bytes_in(time: Duration, gbit: u16) -> u64 {
-    u64::from(gbit) * time.as_nanos() as u64 / 8
-}
-
 impl Pacing {
-    pub(super) fn new(gbit: u16) -> Self {
-        let window = bytes_in(WIRE_TIME, gbit);
-        Self { gbit, window, latency: None, sent: VecDeque::new(), in_flight: 0, diversion: None }
+    /// The peer grants so many bytes of `credit`, of which it may hold back a quarter.
+    pub(super) fn new(credit: u64, peer_lets_pass: bool, now: Instant) -> Self {
+        let window = (credit / 2).min(if peer_lets_pass { WINDOW } else { ORDERED_WINDOW });
+        Self {
+            window,
+            sent: VecDeque::new(),
+            in_flight: 0,
+            progress: Progress::default(),
+            active_at: now,
+            diversion: None,
+        }
     }
 
-    /// Takes the oldest frames for read, until the others have at most the bytes that the transport has `unread`.
-    pub(super) fn on_unread(&mut self, unread: u64, now: Instant) {
-        while self.in_flight > unread {
-            let Some(read) = self.sent.pop_front() else { return };
+    pub(super) fn on_progress(&mut self, progress: Progress, now: Instant) {
+        while let Some(read) =
+            self.sent.front().filter(|it| it.end <= progress.read || self.in_flight > progress.unread)
+        {
             self.in_flight -= read.len;
-            self.adapt(&read, now.saturating_duration_since(read.at));
-        }
-    }
-
-    /// Sizes the window by a frame that `took` so long.
-    fn adapt(&mut self, read: &Sent, took: Duration) {
-        // After a pause, nobody knows when the frame was read.
-        if took >= OVERDUE {
-            return;
+            self.sent.pop_front();
         }
 
-        let on_wire = Duration::from_nanos(read.len * 8 / u64::from(self.gbit.max(1)));
-        let latency = took.saturating_sub(on_wire).min(self.latency.unwrap_or(OVERDUE));
-        self.latency = Some(latency);
-
-        let of_peer = read.in_flight as f64 * (latency + PEER_TIME).div_duration_f64(took);
-        self.window = bytes_in(latency + WIRE_TIME, self.gbit).min(of_peer as u64);
+        if progress.read != self.progress.read || self.sent.is_empty() {
+            self.active_at = now;
+        }
+        self.progress = progress;
     }
 
     /// Notes that the main connection has taken a body of `len` bytes.
-    pub(super) fn on_sent(&mut self, len: u64, now: Instant) {
+    pub(super) fn on_sent(&mut self, len: u64) {
         self.in_flight += len;
-        self.sent.push_back(Sent { len, at: now, in_flight: self.in_flight });
+        self.sent.push_back(Sent { len, end: self.progress.read + self.progress.unread + len });
     }
 
     /// Decides on a body of `len` bytes.
     pub(super) fn judge(&mut self, len: u64, source: Source, now: Instant) -> Verdict {
-        let longest = match source {
-            Source::InPlace => bytes_in(WIRE_TIME, self.gbit),
-            Source::Copied => bytes_in(WIRE_TIME, self.gbit).min(COPIED_WINDOW),
-        };
-        if len > longest || self.diversion.is_some_and(|(until, _)| now < until) {
+        if len > self.window / 2 || self.has_stopped(now) {
             return Verdict::Side;
         }
 
-        let is_overdue = self.overdue_at().is_some_and(|at| at <= now);
-        if is_overdue || (source == Source::Copied && (self.in_flight >= longest || self.is_full())) {
-            self.divert(now);
-            return Verdict::Side;
+        match source {
+            Source::InPlace if self.is_full() => Verdict::Wait,
+            Source::Copied if len > COPIED_WINDOW || self.diversion.is_some_and(|(until, _)| now < until) => {
+                Verdict::Side
+            }
+            Source::Copied if self.in_flight >= COPIED_WINDOW || self.is_full() => {
+                self.divert(now);
+                Verdict::Side
+            }
+            Source::InPlace | Source::Copied => Verdict::Main,
         }
-
-        if self.is_full() { Verdict::Wait } else { Verdict::Main }
     }
 
     fn divert(&mut self, now: Instant) {
@@ -133,14 +134,17 @@ impl Pacing {
         self.diversion = Some((now + length, length));
     }
 
-    /// Two frames always fit, so that the peer can read one while the other is announced.
-    pub(super) fn is_full(&self) -> bool {
-        self.in_flight >= self.window && self.sent.len() >= 2
+    /// Returns true if a frame that has had to wait still has to.
+    pub(super) fn must_wait(&self, now: Instant) -> bool {
+        self.is_full() && !self.has_stopped(now)
     }
 
-    /// When the oldest frame in flight is overdue.
-    pub(super) fn overdue_at(&self) -> Option<Instant> {
-        self.sent.front().map(|oldest| oldest.at + OVERDUE)
+    fn is_full(&self) -> bool {
+        self.in_flight >= self.window || self.sent.len() >= MAX_FRAMES
+    }
+
+    fn has_stopped(&self, now: Instant) -> bool {
+        now >= self.active_at + STOPPED
     }
 }
 
@@ -149,19 +153,29 @@ mod tests {
     use super::*;
 
     const KIB: u64 = 1 << 10;
+    const CREDIT: u64 = 16 << 20;
 
     /// Callers that each send the next body when the last one has been read.
     #[derive(Debug, Clone, Copy)]
     struct Load {
-        port_gbit: u16,
         /// The rate at which the peer reads.
-        real_gbit: u16,
+        gbit: u64,
         /// From the end of a read until the sender knows, and from an announcement to the read.
         delay: Duration,
         callers: usize,
         len: u64,
         source: Source,
+        peer_lets_pass: bool,
     }
+
+    const USUAL: Load = Load {
+        gbit: 400,
+        delay: Duration::from_micros(4),
+        callers: 32,
+        len: 256 * KIB,
+        source: Source::InPlace,
+        peer_lets_pass: true,
+    };
 
     #[derive(Debug, Default)]
     struct Outcome {
@@ -169,36 +183,31 @@ mod tests {
         on_side: u64,
         /// The share of the time in which the wire was busy.
         used: f64,
-        /// The longest time on the wire that a small frame would have waited for, in the second half of the run.
-        longest_wait: Duration,
+        most_unread: u64,
     }
 
     /// Runs a load in steps of 1 us. Both connections share one wire, which serves bodies in the order of their sending.
     fn simulate(load: Load, micros: u64) -> Outcome {
         let start = Instant::now();
-        let mut pacing = Pacing::new(load.port_gbit);
+        let mut pacing = Pacing::new(CREDIT, load.peer_lets_pass, start);
         let mut outcome = Outcome::default();
-        let wire_time = Duration::from_nanos(load.len * 8 / u64::from(load.real_gbit));
+        let wire_time = Duration::from_nanos(load.len * 8 / load.gbit);
         let (mut wire_free, mut in_flight) = (start, VecDeque::<(Instant, Verdict)>::new());
-        let mut unread = 0;
+        let mut read = 0;
 
         for now in (0..micros).map(|micros| start + Duration::from_micros(micros)) {
             while let Some((_, way)) = in_flight.front().copied().filter(|(done, _)| *done <= now) {
                 in_flight.pop_front();
-                unread -= u64::from(way == Verdict::Main);
+                read += if way == Verdict::Main { load.len } else { 0 };
             }
-            pacing.on_unread(unread * load.len, now);
 
             while in_flight.len() < load.callers {
+                pacing.on_progress(Progress { read, unread: outcome.on_main * load.len - read }, now);
                 let way = pacing.judge(load.len, load.source, now);
                 match way {
-                    Verdict::Wait => {
-                        assert!(pacing.overdue_at().is_some_and(|at| at <= now + OVERDUE), "a wait has an end");
-                        break;
-                    }
+                    Verdict::Wait => break,
                     Verdict::Main => {
-                        pacing.on_sent(load.len, now);
-                        unread += 1;
+                        pacing.on_sent(load.len);
                         outcome.on_main += 1;
                     }
                     Verdict::Side => outcome.on_side += 1,
@@ -206,77 +215,40 @@ mod tests {
                 wire_free = wire_free.max(now + load.delay) + wire_time;
                 in_flight.push_back((wire_free + load.delay, way));
             }
-
-            if now > start + Duration::from_micros(micros / 2) && unread > 0 {
-                let last = in_flight.iter().rfind(|(_, way)| *way == Verdict::Main).expect("it is unread");
-                outcome.longest_wait = outcome.longest_wait.max(last.0.saturating_duration_since(now + 2 * load.delay));
-            }
+            outcome.most_unread = outcome.most_unread.max(outcome.on_main * load.len - read);
         }
 
-        let done = outcome.on_main + outcome.on_side - in_flight.len() as u64;
-        outcome.used = wire_time.as_secs_f64() * done as f64 / (micros as f64 * 1e-6);
+        outcome.used = (wire_time * (outcome.on_main + outcome.on_side) as u32).div_duration_f64(wire_free - start);
         outcome
     }
 
-    fn load(gbit: u16, callers: usize, len: u64) -> Load {
-        Load {
-            port_gbit: gbit,
-            real_gbit: gbit,
-            delay: Duration::from_micros(4),
-            callers,
-            len,
-            source: Source::InPlace,
-        }
-    }
-
     #[test]
-    fn a_near_peer_gets_the_rate_of_the_wire_and_small_frames_wait_for_one_window_and_one_frame() {
+    fn slow_and_distant_peers_get_the_rate_of_the_wire_and_small_frames_find_credit_and_sends() {
         let mut random = fastrand::Rng::with_seed(80);
         for _ in 0..100 {
-            let gbit = [25, 100, 200, 400][random.usize(..4)];
-            let window = Pacing::new(gbit).window;
-            let load = load(gbit, random.usize(8..200), random.u64(128 * KIB..=window));
+            let load = Load {
+                gbit: [4, 25, 100, 400][random.usize(..4)],
+                delay: Duration::from_micros(random.u64(1..35)),
+                callers: random.usize(32..200),
+                len: random.u64(128 * KIB..=256 * KIB) << random.u8(..5),
+                ..USUAL
+            };
 
             let outcome = simulate(load, 5_000);
             assert!(outcome.on_side == 0 && outcome.used > 0.95, "{load:?}: {outcome:?}");
-            assert!(outcome.longest_wait <= 2 * WIRE_TIME, "{load:?}: {outcome:?}");
-        }
-
-        for gbit in [100, 400] {
-            assert!(simulate(load(gbit, 32, 256 * KIB), 5_000).longest_wait <= Duration::from_micros(100));
+            assert!(outcome.most_unread < (CREDIT / 4 * 3).min(48 * load.len), "{load:?}: {outcome:?}");
         }
     }
 
     #[test]
-    fn the_window_grows_with_the_distance() {
-        for delay in [20, 100, 200].map(Duration::from_micros) {
-            let outcome = simulate(Load { delay, ..load(100, 100, 256 * KIB) }, 100_000);
-            assert!(outcome.used > 0.95, "{delay:?}: {outcome:?}");
-            assert!(outcome.longest_wait <= Duration::from_micros(100), "{delay:?}: {outcome:?}");
-        }
-    }
-
-    #[test]
-    fn the_window_shrinks_for_a_slow_peer() {
-        for real_gbit in [40, 100, 200] {
-            let outcome = simulate(Load { real_gbit, ..load(400, 32, 256 * KIB) }, 50_000);
-            assert!(outcome.on_side == 0 && outcome.used > 0.95, "{real_gbit}: {outcome:?}");
-            assert!(outcome.longest_wait < PEER_TIME + 2 * WIRE_TIME, "{real_gbit}: {outcome:?}");
-        }
-    }
-
-    #[test]
-    fn a_very_slow_or_distant_peer_gets_large_frames_on_the_side() {
-        let usual = load(400, 32, 256 * KIB);
-        for load in [Load { real_gbit: 4, ..usual }, Load { delay: OVERDUE, ..usual }] {
-            let outcome = simulate(load, 1_000_000);
-            assert!(outcome.on_side > 5 * outcome.on_main, "{load:?}: {outcome:?}");
-        }
+    fn a_released_peer_gets_a_short_window() {
+        let outcome = simulate(Load { peer_lets_pass: false, ..USUAL }, 5_000);
+        assert!(outcome.used > 0.95 && outcome.most_unread == ORDERED_WINDOW, "{outcome:?}");
     }
 
     #[test]
     fn few_callers_copy_on_the_main_connection_and_many_on_the_side() {
-        let copied = |callers| simulate(Load { source: Source::Copied, ..load(400, callers, 256 * KIB) }, 100_000);
+        let copied = |callers| simulate(Load { source: Source::Copied, callers, ..USUAL }, 100_000);
         assert_eq!(copied(3).on_side, 0);
 
         let many = copied(32);
@@ -284,21 +256,28 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_postpones_its_bodies_holds_up_no_later_one() {
-        let (start, mut pacing) = (Instant::now(), Pacing::new(100));
-        while pacing.judge(256 * KIB, Source::InPlace, start) == Verdict::Main {
-            pacing.on_sent(256 * KIB, start);
-        }
-        assert_eq!(pacing.overdue_at(), Some(start + OVERDUE));
-        assert_eq!(pacing.judge(256 * KIB, Source::InPlace, start + OVERDUE), Verdict::Side);
+    fn neither_postponed_bodies_nor_a_flood_of_shorter_ones_hold_up_a_frame_for_long() {
+        let start = Instant::now();
+        let mut pacing = Pacing::new(CREDIT, true, start);
+        pacing.on_sent(WINDOW);
+        let mut judge = |read, unread, after| {
+            pacing.on_progress(Progress { read, unread }, start + after);
+            pacing.judge(256 * KIB, Source::InPlace, start + after)
+        };
 
-        pacing.on_unread(0, start + OVERDUE);
-        assert_eq!(pacing.judge(256 * KIB, Source::InPlace, start + OVERDUE + MIN_DIVERSION), Verdict::Main);
+        assert_eq!(judge(0, WINDOW, STOPPED / 2), Verdict::Wait);
+        assert_eq!(judge(0, WINDOW, STOPPED), Verdict::Side);
+        assert_eq!(judge(64 * KIB, CREDIT, STOPPED), Verdict::Wait);
+        assert_eq!(judge(WINDOW, CREDIT, STOPPED), Verdict::Main);
+        assert_eq!(judge(WINDOW, 0, 100 * STOPPED), Verdict::Main, "an idle peer has not stopped");
     }
 
     #[test]
-    fn a_port_without_a_rate_and_a_frame_beyond_the_window_are_not_paced() {
-        assert_eq!(Pacing::new(0).judge(128 * KIB, Source::InPlace, Instant::now()), Verdict::Side);
-        assert_eq!(Pacing::new(400).judge(8192 * KIB, Source::InPlace, Instant::now()), Verdict::Side);
+    fn a_frame_beyond_half_of_the_window_is_not_paced() {
+        let now = Instant::now();
+        for (credit, longest) in [(4 * CREDIT, WINDOW / 2), (1024 * KIB, 256 * KIB)] {
+            let judge = |len| Pacing::new(credit, true, now).judge(len, Source::InPlace, now);
+            assert_eq!([longest, longest + 1].map(judge), [Verdict::Main, Verdict::Side]);
+        }
     }
 }

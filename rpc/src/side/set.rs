@@ -37,7 +37,7 @@ pub(crate) enum Role {
 }
 
 pub(crate) struct Sides {
-    pub(super) main: Sender,
+    pub(crate) main: Sender,
     role: Role,
     /// How long closing may take.
     linger: Duration,

@@ -2,12 +2,14 @@
 //! message, or a stream's frame. Almost all small calls consist of two such frames.
 //!
 //! This reports no errors. It leaves each frame that it does not recognise to [`locate`](super::locate), which reads plain frames in
-//! the same way, but has to fill a whole [`Meta`](super::Meta).
+//! the same way, but has to fill a whole [`Meta`].
 
 use super::header::{FRAME_HEADER_LEN, Header};
 use super::meta::SUCCESS;
 use super::pb::{Reader, Writer};
-use super::{Limits, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Step, StreamFrameMeta, UserFields, parse};
+use super::{
+    Limits, Meta, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Signal, Step, StreamFrameMeta, UserFields, parse,
+};
 
 /// The meta of a whole frame within `limits`, if the frame is of this protocol: `PRPC` or else `STRM`.
 #[inline(always)]
@@ -90,6 +92,18 @@ pub(crate) fn peek_names(head: &[u8]) -> Option<Names<'_>> {
     let header = Header::decode(head).filter(|header| header.is_prpc)?;
     let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
     Some(split_names(Reader::of_meta(meta).take_bytes(1)?)?.0)
+}
+
+/// Returns true if `head` begins a request or a successful response that has neither a signal nor a stream. With a concurrent server,
+/// such a frame does not depend on those before it. An error may answer a fence, or end a stream.
+pub(crate) fn is_independent(head: &[u8]) -> bool {
+    let Some(header) = Header::decode(head).filter(|header| header.is_prpc) else { return false };
+    let Some(bytes) = head[FRAME_HEADER_LEN..].get(..header.meta as usize) else { return false };
+
+    let mut meta = Meta::default();
+    let is_call = meta.decode(bytes, &Limits::DEFAULT).is_ok()
+        && (meta.request.is_some() || meta.response.is_some_and(|response| response.error_code == 0));
+    is_call && meta.signal == Signal::None && meta.stream_settings.is_none()
 }
 
 /// A plain request.
@@ -260,6 +274,29 @@ mod tests {
             assert_eq!(StreamFrameMeta::decode(&meta), StreamFrameMeta::decode(&slow), "{meta:x?}");
         }
         assert!(padded > 10_000, "{padded}");
+    }
+
+    #[test]
+    fn only_calls_without_a_signal_a_stream_or_an_error_are_independent() {
+        let mut random = fastrand::Rng::with_seed(3);
+        for _ in 0..100 {
+            let frame = any_plain_frame(&mut random);
+            assert!(is_independent(&frame) && is_independent(&enlarged(&frame)));
+            assert!(!is_independent(&frame[..FRAME_HEADER_LEN + 1]) && !is_independent(&any_stream_frame(&mut random)));
+        }
+
+        let request = Some(RequestMeta::default());
+        let others = [
+            RpcMeta::default(),
+            RpcMeta { signal: Signal::Cancel, ..RpcMeta::default() },
+            RpcMeta { request, signal: Signal::Hello, ..RpcMeta::default() },
+            RpcMeta { request, stream_settings: Some(Default::default()), ..RpcMeta::default() },
+            RpcMeta { response: Some(ResponseMeta { error_code: 1, ..Default::default() }), ..RpcMeta::default() },
+        ];
+        for meta in others {
+            let head = MessageBuf::with_capacity(0, 0).into_head(&meta, 0, &LIMITS).unwrap();
+            assert!(!is_independent(&head.bytes), "{meta:?}");
+        }
     }
 
     #[test]

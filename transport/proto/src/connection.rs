@@ -215,6 +215,12 @@ impl<F> Connection<F> {
         Ok(self.next_frame())
     }
 
+    /// Returns true if this frame is delivered before its turn, because it `is_independent` of those that have yet to arrive.
+    #[inline]
+    pub fn pass(&mut self, seq: u32, is_independent: impl FnOnce() -> bool) -> Result<bool> {
+        Ok(self.order.pass(seq, is_independent)?)
+    }
+
     #[inline]
     pub fn next_frame(&mut self) -> Option<F> {
         loop {

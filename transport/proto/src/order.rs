@@ -8,6 +8,9 @@ use std::{collections::VecDeque, mem};
 /// The largest window, in frames. Sequence numbers wrap, so "ahead" and "behind" must stay distinguishable.
 pub const MAX_WINDOW: u32 = 1 << 30;
 
+/// The feature of a side that lets independent calls pass the bodies that it is still reading.
+pub const PASSING_FEATURE: u64 = 1024;
+
 /// How many slots stay allocated while no frame is waiting.
 const KEPT_SLOTS: usize = 64;
 
@@ -49,6 +52,8 @@ enum Slot<T> {
 pub struct Reorder<T> {
     expected: u32,
     window: u32,
+    /// A frame that passes returns its credit early, so the peer may be two windows ahead from then on.
+    has_passed: bool,
     /// Slot `i` belongs to `expected + i`. The list is empty unless a later frame is waiting or was skipped. After
     /// that, it stays filled until [`Reorder::pop`] returns `None`.
     slots: VecDeque<Slot<T>>,
@@ -63,7 +68,7 @@ impl<T> Reorder<T> {
 
     /// Like [`Reorder::new`], with another first number.
     pub fn starting_at(first: u32, max_pending: u32) -> Self {
-        Self { expected: first, window: max_pending.clamp(1, MAX_WINDOW), slots: VecDeque::new() }
+        Self { expected: first, window: max_pending.clamp(1, MAX_WINDOW), has_passed: false, slots: VecDeque::new() }
     }
 
     /// The number of the next frame to deliver. It equals the number of frames that were delivered or skipped,
@@ -120,6 +125,17 @@ impl<T> Reorder<T> {
         Ok(())
     }
 
+    /// Returns true if `seq` would have to wait for its turn, and is delivered now instead because it `is_independent`.
+    #[inline]
+    pub(crate) fn pass(&mut self, seq: u32, is_independent: impl FnOnce() -> bool) -> Result<bool, OrderError> {
+        if !(1..self.window).contains(&seq.wrapping_sub(self.expected)) || !is_independent() {
+            return Ok(false);
+        }
+
+        self.has_passed = true;
+        self.skip(seq).map(|()| true)
+    }
+
     /// Takes the next frame, if it has arrived. Call this until it returns `None`.
     #[inline]
     pub fn pop(&mut self) -> Option<T> {
@@ -141,12 +157,13 @@ impl<T> Reorder<T> {
 
     fn slot(&mut self, seq: u32) -> Result<&mut Slot<T>, OrderError> {
         let ahead = seq.wrapping_sub(self.expected);
-        if ahead >= self.window {
+        let window = if self.has_passed { 2 * self.window } else { self.window };
+        if ahead >= window {
             let behind = ahead >= 1 << 31;
             return Err(if behind {
                 OrderError::Duplicate { seq }
             } else {
-                OrderError::OutsideWindow { seq, ahead, window: self.window }
+                OrderError::OutsideWindow { seq, ahead, window }
             });
         }
         let at = ahead as usize;
@@ -304,5 +321,41 @@ mod tests {
                 prop_assert!(order.slots.len() <= 16);
             }
         }
+    }
+
+    #[test]
+    fn only_independent_frames_pass_and_a_sender_that_uses_all_its_credit_stays_within_the_window() {
+        let mut passed = 0;
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let (first, window) = (u32::MAX - 100, random.u32(1..20));
+            let mut order = Reorder::starting_at(first, window);
+            let (mut under_way, mut delivered) = (Vec::new(), Vec::new());
+
+            let mut sent = 0;
+            while delivered.len() < 300 {
+                under_way.extend(sent..delivered.len() as u32 + window);
+                sent = delivered.len() as u32 + window;
+
+                // Mostly the newest frame completes, so the oldest one is passed as far as possible.
+                let at = if random.u8(..20) == 0 { random.usize(..under_way.len()) } else { under_way.len() - 1 };
+                let number: u32 = under_way.remove(at);
+                if order.pass(first.wrapping_add(number), || number % 7 != 0).unwrap() {
+                    assert_ne!(number % 7, 0);
+                    assert!(order.pass(first.wrapping_add(number), || true).is_err(), "it comes twice");
+                    delivered.push(number);
+                    passed += 1;
+                    continue;
+                }
+
+                order.insert(first.wrapping_add(number), number).unwrap();
+                while let Some(next) = order.pop() {
+                    assert_eq!(delivered.iter().filter(|earlier| **earlier <= next).count(), next as usize);
+                    delivered.push(next);
+                }
+            }
+            assert!(order.insert(order.expected().wrapping_add(2 * window), 0).is_err());
+        }
+        assert!(passed > 5000, "{passed}");
     }
 }

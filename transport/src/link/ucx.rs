@@ -110,9 +110,9 @@ impl Path {
     }
 
     /// What the connection's handles should know of a card that reads its bodies.
-    pub(crate) fn card_reads(&self, worker: &Worker) -> Option<CardReads> {
-        let registry = worker.context().registry().filter(|_| self.has_card)?;
-        Some(CardReads::new(registry.gbit(), self.rendezvous_from))
+    pub(crate) fn card_reads(&self, worker: &Worker, credit: u64) -> Option<CardReads> {
+        worker.context().registry().filter(|_| self.has_card)?;
+        Some(CardReads::new(self.rendezvous_from, credit, self.peer_features & proto::order::PASSING_FEATURE != 0))
     }
 }
 

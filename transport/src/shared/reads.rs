@@ -1,34 +1,68 @@
-//! The bodies that a peer's RDMA card has yet to read from this process. Later frames of their connection arrive behind them.
+//! The bodies that a peer's RDMA card has yet to read from this process. Later frames of their connection arrive behind them, unless
+//! the protocol lets those pass.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
 use crate::{Body, Frame, memory, proto::part};
+
+/// Returns true if the frame with this head need not wait for earlier ones.
+type IsIndependent = fn(&[u8]) -> bool;
 
 /// The rendezvous sends of one connection over RDMA. Only the thread that runs its loop changes the count.
 #[derive(Debug)]
 pub struct CardReads {
-    gbit: u16,
     rendezvous_from: u64,
+    credit: u64,
+    peer_lets_pass: bool,
+    passing: OnceLock<IsIndependent>,
     bytes: AtomicU64,
+    total_read: AtomicU64,
     is_awaited: AtomicBool,
     /// For monitoring: the bytes of the peer's own frames that were in our memory when the connection's timer last fired.
     incoming: AtomicU64,
 }
 
 impl CardReads {
-    pub(crate) fn new(gbit: u16, rendezvous_from: u64) -> Self {
+    pub(crate) fn new(rendezvous_from: u64, credit: u64, peer_lets_pass: bool) -> Self {
         Self {
-            gbit,
             rendezvous_from,
+            credit,
+            peer_lets_pass,
+            passing: OnceLock::new(),
             bytes: AtomicU64::new(0),
+            total_read: AtomicU64::new(0),
             is_awaited: AtomicBool::new(false),
             incoming: AtomicU64::new(0),
         }
     }
 
-    /// The rate of the local port, Gb/s. It is 0 if the port does not say.
-    pub fn gbit(&self) -> u16 {
-        self.gbit
+    /// The bytes of the peer's receive window.
+    pub fn credit(&self) -> u64 {
+        self.credit
+    }
+
+    /// Returns true if the peer's build has [`Self::allow_passing`].
+    pub fn peer_lets_pass(&self) -> bool {
+        self.peer_lets_pass
+    }
+
+    /// From now on, independent frames of the peer are delivered without waiting for the bodies before them.
+    #[inline]
+    pub fn allow_passing(&self, is_independent: IsIndependent) {
+        self.passing.get_or_init(|| is_independent);
+    }
+
+    #[inline]
+    pub(crate) fn passing(&self) -> Option<IsIndependent> {
+        self.passing.get().copied()
+    }
+
+    /// Bytes of all bodies that the peer has read or refused.
+    pub fn total_read(&self) -> u64 {
+        self.total_read.load(Relaxed)
     }
 
     /// Bytes of the bodies that have been announced, and that the peer has neither read nor refused.
@@ -68,12 +102,13 @@ impl CardReads {
     }
 
     pub(crate) fn on_announced(&self, len: u64) {
-        self.bytes.fetch_add(len, Relaxed);
+        self.bytes.store(self.bytes() + len, Relaxed);
     }
 
     /// Returns true if the protocol has asked to know.
     pub(crate) fn on_read(&self, len: u64) -> bool {
-        self.bytes.fetch_sub(len, Relaxed);
+        self.bytes.store(self.bytes() - len, Relaxed);
+        self.total_read.store(self.total_read() + len, Relaxed);
         self.is_awaited.swap(false, Relaxed)
     }
 }

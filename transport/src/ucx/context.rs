@@ -513,7 +513,6 @@ fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, eac
     };
     let devices = resources.iter().filter_map(device).collect::<BTreeSet<_>>().len() as u64;
     let on_devices = resources.iter().filter(|resource| device(resource).is_some());
-    let gbit = on_devices.clone().map(|resource| gids::gbit_of(root, &resource.device)).min().unwrap_or(0);
     let interfaces = on_devices.map(|resource| (&*resource.transport, &*resource.device));
 
     (devices > 0).then(|| Needs {
@@ -522,6 +521,5 @@ fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, eac
         costs: queues.costs(interfaces, each, pairs),
         for_eager: !queues.copy_eager_messages(),
         pins_targets: !ucx.at_least(1, 14),
-        gbit,
     })
 }

@@ -42,8 +42,6 @@ pub(super) struct Needs {
     pub(super) for_eager: bool,
     /// True if UCX registers the target of each fetch, although it gets our registration. Versions before 1.14 do.
     pub(super) pins_targets: bool,
-    /// The rate of the slowest port, Gb/s, or 0.
-    pub(super) gbit: u16,
 }
 
 /// The way of a transfer between its memory and UCX.
@@ -246,11 +244,6 @@ impl Registry {
         self.needs.pins_targets
     }
 
-    /// The rate of the slowest port, Gb/s. It is 0 if that is not known.
-    pub(crate) fn gbit(&self) -> u16 {
-        self.needs.gbit
-    }
-
     /// The bytes that the kernel counts for a registration of `memory`.
     fn pinned_by(&self, memory: *const [u8]) -> u64 {
         let page = rustix::param::page_size();
@@ -335,7 +328,7 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs = Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true, gbit: 0 };
+        let needs = Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))

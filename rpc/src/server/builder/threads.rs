@@ -37,8 +37,9 @@ impl ServerBuilder {
     /// Frames of up to about 1 MiB stay on the main connection while it carries nothing else and they come one at a time, because
     /// that saves two thread switches. So the first small call after a second of such traffic may wait for one of them.
     ///
-    /// Over RDMA, the frames of calls also stay if the port sends each within 70 us, which is 850 KiB at 100 Gb/s. About that much is in
-    /// flight, and small calls pass the others. They leave if the peer stops reading, or if more than 768 KiB of them need a copy.
+    /// Over RDMA, the frames of calls also stay if their bodies have at most 4 MiB. About 8 MiB are in flight, and small calls pass them.
+    /// They leave if the peer reads nothing for 50 ms, or if more than 768 KiB of them need a copy. Cancellations, errors and the frames of
+    /// streams wait for those in flight. At a peer of release 0.1.3 or older all frames do, so it gets a quarter of these sizes.
     ///
     /// A side connection does not count in [`ServerStats::connections`](crate::server::ServerStats::connections) or in the lists of
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.

@@ -8,11 +8,11 @@ use ucrpc_transport::Frame;
 
 use super::{Paced, Sides, State};
 use crate::alarm::Alarm;
-use crate::side::pacing::{Pacing, Source, Verdict};
+use crate::side::pacing::{Pacing, Progress, Source, Verdict};
 
-/// The reader looks at a window that stays full this long after it is overdue, unless a frame makes it look sooner. The timer takes
+/// The reader looks at a window that stays full at this interval, unless a frame makes it look sooner. The timer takes
 /// the loop away from a caller that has borrowed it, so it should be rare.
-const TIMER_SLACK: Duration = Duration::from_millis(3);
+const RECHECK: Duration = Duration::from_millis(4);
 
 impl Paced {
     fn judge(&mut self, reads: &CardReads, frame: &Frame, now: Instant) -> Verdict {
@@ -28,11 +28,17 @@ impl Sides {
     /// The state of the pacing, brought up to date.
     fn paced<'a>(&self, state: &'a mut State, now: Instant) -> Option<(&CardReads, &'a mut Paced)> {
         let reads = card_reads(&self.main)?;
-        let new = || Paced { pacing: Pacing::new(reads.gbit()), last: Verdict::Side, alarm: Alarm::default() };
+        let new = || Paced {
+            pacing: Pacing::new(reads.credit(), reads.peer_lets_pass(), now),
+            last: Verdict::Side,
+            alarm: Alarm::default(),
+        };
         let paced = state.paced.get_or_insert_with(new);
 
         // A frame that leaves the queue just now may be in neither count. The window is then too large by that frame.
-        paced.pacing.on_unread(self.main.queued().1 + reads.bytes(), now);
+        paced
+            .pacing
+            .on_progress(Progress { read: reads.total_read(), unread: self.main.queued().1 + reads.bytes() }, now);
         Some((reads, paced))
     }
 
@@ -76,7 +82,7 @@ impl Sides {
         let Some(len) = len else { return };
         // The transport may have the frame already, and then the next update forgets the frames before it.
         if let Some((_, paced)) = self.paced(state, now) {
-            paced.pacing.on_sent(len, now);
+            paced.pacing.on_sent(len);
         }
     }
 
@@ -88,12 +94,12 @@ impl Sides {
             Verdict::Side => None,
             Verdict::Main => Some(self.main.poll_ready(cx).map(drop)),
             Verdict::Wait => {
-                let (_, paced) = self.paced(state, Instant::now())?;
-                if !paced.pacing.is_full() {
+                let now = Instant::now();
+                let (_, paced) = self.paced(state, now)?;
+                if !paced.pacing.must_wait(now) {
                     return Some(Poll::Ready(()));
                 }
-                let at = paced.pacing.overdue_at().map(|at| at + TIMER_SLACK);
-                Some(paced.alarm.poll(&self.main.dispatcher(), at, cx))
+                Some(paced.alarm.poll(&self.main.dispatcher(), Some(now + RECHECK), cx))
             }
         }
     }

@@ -227,6 +227,10 @@ impl UcxLink {
 
     /// Starts a fetch as soon as its target is registered. [`on_fetched`](Self::on_fetched) gets its `op` once the body has arrived.
     pub(super) fn start_fetch(&mut self, core: &ConnCore, io: &mut Io, fetch: Fetch) -> Result<()> {
+        if core.shared.card_reads.get().is_some_and(|reads| reads.passing().is_some()) {
+            self.reads.keep_send_queue_moving();
+        }
+
         self.fetches += 1;
         self.fetching_bytes += fetch.target.pool_buffer().map_or(0, |buf| buf.len() as u64);
         let has_devices = io.worker_of(self.ep).is_some_and(|worker| worker.context().registry().is_some());
@@ -387,10 +391,16 @@ impl UcxLink {
     }
 }
 
-/// Delivers frames in the order of their numbers. `None` takes the place of a refused one.
+/// Delivers frames in the order of their numbers, except for those that the protocol lets pass. `None` takes the place of a refused one.
 #[inline]
 fn deliver(core: &mut ConnCore, seq: u32, frame: impl Into<Option<Frame>>) -> Result<()> {
-    let mut next = core.proto.on_frame(seq, frame.into())?;
+    let frame = frame.into();
+    let passes = match (&frame, core.shared.card_reads.get().and_then(|reads| reads.passing())) {
+        (Some(frame), Some(is_independent)) => core.proto.pass(seq, || is_independent(&frame.head))?,
+        _ => false,
+    };
+
+    let mut next = if passes { frame } else { core.proto.on_frame(seq, frame)? };
     while let Some(frame) = next {
         core.hand_over(frame);
         next = core.proto.next_frame();

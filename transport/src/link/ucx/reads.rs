@@ -9,6 +9,9 @@ use crate::{
     ucx::{Rendezvous, Window},
 };
 
+/// A ConnectX runs so many reads of a queue pair at once. A further one holds up all sends behind it.
+const CARD_DEPTH: u32 = 16;
+
 /// One announced payload, and the memory for it.
 pub(super) enum Read {
     Whole { rndv: Rendezvous, buf: RecvBuf, op: UcxOp },
@@ -27,6 +30,12 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn new(limit: u32) -> Self {
         Self { limit, running: 0, ended: 0, waiting: VecDeque::new() }
+    }
+
+    /// Lowers the limit, so that the answers to frames which have passed a body do not wait for that body in the card.
+    #[inline]
+    pub(super) fn keep_send_queue_moving(&mut self) {
+        self.limit = self.limit.min(CARD_DEPTH);
     }
 
     /// Returns the read if it may start now, and otherwise keeps it.
@@ -54,7 +63,7 @@ impl Reads {
     pub(super) fn on_ended(&mut self, has_failed: bool) -> Option<Read> {
         self.running -= 1;
         self.ended += 1;
-        if has_failed { None } else { self.waiting.pop_front() }
+        if has_failed || self.running >= self.limit { None } else { self.waiting.pop_front() }
     }
 
     pub(super) fn running(&self) -> u32 {

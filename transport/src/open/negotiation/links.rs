@@ -106,7 +106,7 @@ impl Negotiation {
         let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes, worker));
         let (peer, local) = stream.addresses();
         let path = ucx::Path::new(&lanes, from, terms.supported_features, worker);
-        if let Some(reads) = worker.and_then(|worker| path.card_reads(worker)) {
+        if let Some(reads) = worker.and_then(|worker| path.card_reads(worker, terms.credit.bytes)) {
             _ = cx.core.shared.card_reads.set(Box::new(reads));
         }
         let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);

@@ -22,9 +22,11 @@ use crate::server::stats::count;
 use crate::server::traced::Input;
 use crate::server::unpack;
 use crate::shard::LocalArc;
-use crate::side::{LARGE, LARGE_IN_STREAM, is_control};
+use crate::side::{LARGE, LARGE_IN_STREAM, allow_passing, is_control};
 use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
-use crate::wire::{Incoming, Layout, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError};
+use crate::wire::{
+    Incoming, Layout, MESSAGE_AS_BODY, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError,
+};
 use crate::{Code, Status};
 
 /// A request that is ready for admission.
@@ -106,8 +108,12 @@ impl Session {
         if !self.lets_in(&meta, replies) {
             return self.stop_at_gate(&meta, Frame::new(head.clone(), body), at, replies);
         }
-        if layout.frame_len() >= LARGE {
-            self.sides(replies).inspect(|sides| sides.note_large(layout.frame_len()));
+        // Only now, because no call may pass the one with the credentials.
+        if let Some(sides) = (layout.frame_len() >= MESSAGE_AS_BODY as u64).then(|| self.sides(replies)).flatten() {
+            allow_passing(&sides.main);
+            if layout.frame_len() >= LARGE {
+                sides.note_large(layout.frame_len());
+            }
         }
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
         let (server, to) = (&self.server, ReplyTo { deadline, ..reply_to(&meta, replies) });
