@@ -1,4 +1,4 @@
-//! The decoders of frame headers, stream prefixes, batches, parts, control payloads and the notes of shared memory must not
+//! The decoders of frame headers, stream prefixes, batches, direct reads, parts, control payloads and the notes of shared memory must not
 //! panic. Everything that they accept can be encoded again.
 #![no_main]
 
@@ -33,6 +33,7 @@ fuzz_target!(|bytes: &[u8]| {
     if let Some((part, frame, head)) = Part::decode(bytes) {
         assert_eq!(part.encode(&frame, head), bytes);
     }
+    ucrpc_transport::__private::check_record(bytes);
     ucrpc_transport::__private::check_notes(bytes);
     if let Ok(id) = control::decode_ping(bytes) {
         assert_eq!(control::encode_ping(id), bytes);

@@ -64,7 +64,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("queue", &[]),
     ("proto", &["small"]),
     ("event", &["queue"]),
-    ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "proto::shares", "small"]),
+    ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "proto::direct", "proto::shares", "small"]),
     ("tcp", &["buffer", "event", "frame", "error", "config", "framing", "memory", "proto::header", "small", "tls"]),
     ("shm", &["blocking", "frame", "error", "memory", "small", "queue::Process"]),
 ];

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use libtest_mimic::Trial;
 use testkit::backends::card_lane;
-use ucrpc::{Bytes, transport::ucx_report_so_far};
+use ucrpc::Bytes;
 
 use self::Shape::{Download, Field, Heap, Pages, Region};
 use crate::{
@@ -131,6 +131,10 @@ async fn measure(client: &EchoClient, server: u32, shape: Shape, payload: &Bytes
     let processes = [std::process::id(), server];
     let before = processes.map(Counts::of);
     call(client, shape, payload).await;
+    if matches!(shape, Download) && payload.len() >= 64 * KIB {
+        let has_confirmed = || Counts::of(processes[0]).since(&before[0]).get("rdma_sends") >= 2;
+        testkit::wait::until("the receipt has left", has_confirmed).await;
+    }
     let [ours, theirs] = [0, 1].map(|side| Counts::of(processes[side]).since(&before[side]));
 
     let sum = |name| ours.get(name) + theirs.get(name);
@@ -147,7 +151,7 @@ async fn measure(client: &EchoClient, server: u32, shape: Shape, payload: &Bytes
 }
 
 fn ucx_pins_targets() -> bool {
-    ucx_report_so_far().expect("UCX has started").library.expect("UCX is loaded").version < (1, 14, 0)
+    store::ucx_version() < (1, 14, 0)
 }
 
 fn check(row: &Row, calls: &[Cost]) {
@@ -161,7 +165,11 @@ fn check(row: &Row, calls: &[Cost]) {
 
     // Each call's number of trips is an upper bound, so the least one is the best.
     assert!(row.trips.contains(&sorted(|cost| cost.trips)[0]), "trips: {calls:?}");
-    assert_eq!(median(|cost| cost.sends), row.sends, "sends: {calls:?}");
+    // A direct read is not split, and the receipt for a request leaves with its response.
+    let is_direct = store::reads_directly() && (16 * KIB..=128 * KIB).contains(&row.len);
+    let saved = u64::from(is_direct && !matches!(row.shape, Download));
+    assert_eq!(median(|cost| cost.sends), row.sends - saved, "sends: {calls:?}");
+    assert!(!is_direct || median(|cost| cost.reads) == 1, "reads: {calls:?}");
     assert!(row.reads.contains(&median(|cost| cost.reads)), "reads: {calls:?}");
     assert!(row.copies.contains(&median(|cost| cost.copies)), "copies: {calls:?}");
 

@@ -5,6 +5,7 @@
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod any_device;
+mod blocks;
 mod bulk;
 mod checks;
 mod costs;
@@ -33,6 +34,7 @@ fn trials() -> Vec<Trial> {
 
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
     let all = [
+        blocks::trials(),
         bulk::trials(),
         checks::trials(),
         costs::trials(),
@@ -52,6 +54,7 @@ fn run(group: &str, case: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match group {
         "any-device" => runtime.block_on(any_device::run(case)),
+        "blocks" => runtime.block_on(blocks::run(case)),
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),

@@ -77,3 +77,12 @@ pub fn path(client: &EchoClient) -> String {
     let info = client.caller().connection_infos().pop().expect("a connection");
     info.fallback_reason.map_or_else(|| info.transport.to_string(), |reason| format!("tcp, because {reason}"))
 }
+
+pub fn ucx_version() -> (u32, u32, u32) {
+    ucrpc::transport::ucx_report_so_far().expect("UCX has started").library.expect("UCX is loaded").version
+}
+
+/// Returns true if bodies of 16 to 128 KiB need no rendezvous of UCX.
+pub fn reads_directly() -> bool {
+    ucx_version() >= (1, 18, 0)
+}

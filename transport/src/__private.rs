@@ -20,6 +20,7 @@ pub use crate::growing::Growing;
 pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
+pub use crate::proto::direct::check_record;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
 pub use crate::retry::{Retry, Route};
 pub use crate::shared::info::TcpAddresses;

@@ -5,7 +5,9 @@
 // It stays in this crate, because it cuts frames out of the thread's memory.
 pub mod batch;
 
-pub(crate) use ucrpc_proto::__private::{allowance, connection, pause, places, rails, shares, silence, unfinished};
+pub(crate) use ucrpc_proto::__private::{
+    allowance, connection, direct, pause, places, rails, shares, silence, unfinished,
+};
 
 pub mod auth {
     pub use ucrpc_proto::__private::auth::{ClusterKey, LEN, Transcript, Trust};

@@ -33,6 +33,11 @@ fn check(target: &str, name: &str, outcome: &str) {
 #[test]
 fn headers_are_decoded_as_their_files_say() {
     for (name, bytes) in files("transport_header") {
+        if name.contains("-direct-") {
+            let is_valid = ucrpc_transport::__private::check_record(&bytes);
+            check("transport_header", &name, if is_valid { "ok-" } else { "bad-" });
+            continue;
+        }
         if name.contains("-notes-") {
             let outcome = match ucrpc_transport::__private::check_notes(&bytes) {
                 Some(0) => "more-",

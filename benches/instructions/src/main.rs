@@ -10,6 +10,7 @@
 //! all threads run on one CPU under `SCHED_FIFO`, where a thread runs until it sleeps. That needs root or `ulimit -r 1`.
 //! The rows with the [default wait policy](Waits::Default) also get a simulated clock, which needs a C compiler.
 
+mod blocks;
 mod callers;
 mod clock;
 mod counting;
@@ -69,6 +70,10 @@ const ROWS: [(&str, u64); 28] = [
     ("methods/tcp/1/64/1", 7_180),
     ("methods/tcp/1/64/100", 7_420),
 ];
+
+/// These take the place of all others under `cargo xtask card`. They need UCX 1.22, and include the instructions of the simulated card.
+const CARD_ROWS: [(&str, u64); 3] =
+    [("put/ucx/32/65536", 20_000), ("get/ucx/32/65536", 20_000), ("echo/ucx/32/65536", 30_000)];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
@@ -133,6 +138,7 @@ fn main() -> ExitCode {
     let mut rows: Vec<&str> = args.iter().map(String::as_str).collect();
     match rows[..] {
         [RUN, row] => run(row),
+        [] if is_on_card() => rows.extend(CARD_ROWS.map(|(row, _)| row)),
         [] => rows.extend(
             ROWS.map(|(row, _)| row).into_iter().chain(CONCURRENT_ROWS).chain(WAKE_UP_ROWS.map(|(row, _)| row)),
         ),
@@ -154,7 +160,7 @@ fn main() -> ExitCode {
         let known = match row.strip_prefix("concurrent/") {
             // The option may cost a quick call no more than the tolerance.
             Some(rest) => Some(cost_of(&format!("default/{rest}")).instructions),
-            None => ROWS.iter().find(|(name, _)| *name == row).map(|(_, known)| *known),
+            None => ROWS.iter().chain(&CARD_ROWS).find(|(name, _)| *name == row).map(|(_, known)| *known),
         };
         let verdict = match known {
             Some(known) if counted * 100 > known * (100 + tolerance) => {
@@ -184,6 +190,10 @@ fn main() -> ExitCode {
     if has_grown || !is_fifo { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
+fn is_on_card() -> bool {
+    env::var_os("CARD_FABRIC").is_some()
+}
+
 fn this_program() -> String {
     env::current_exe().expect("this program has a path").display().to_string()
 }
@@ -205,8 +215,12 @@ fn count(row: &str, is_fifo: bool) -> Cost {
     command.arg(format!("--callgrind-out-file={profile}")).args([&this_program(), RUN, row]);
     // Callgrind counts each byte of a `rep movsb` as an instruction.
     command.env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=0x10000000");
-    // A sender spins while UCX's queue is full, and by default that holds fewer messages than are in flight.
-    command.env("UCX_TLS", "posix").env("UCX_POSIX_FIFO_SIZE", "256");
+    if is_on_card() {
+        command.env("UCX_TLS", "rc");
+    } else {
+        // A sender spins while UCX's queue is full, and by default that holds fewer messages than are in flight.
+        command.env("UCX_TLS", "posix").env("UCX_POSIX_FIFO_SIZE", "256");
+    }
     if Waits::of(row) == Waits::Default {
         command.env("LD_PRELOAD", clock::build());
     }
@@ -244,6 +258,9 @@ fn run(row: &str) -> ! {
     if shape == "methods" {
         assert_eq!(in_flight, 1, "this shape has one caller");
         methods::run(transport, workers, &payload);
+    }
+    if let Some(verb) = blocks::Verb::named(shape) {
+        blocks::run(verb, transport, in_flight, size);
     }
     if shape == "local" {
         run_on_one_thread(transport, in_flight, &payload);

@@ -16,7 +16,7 @@ use ucrpc::{
     raw::{Place, client::RawCall, streaming::StreamSender},
 };
 
-mod proto {
+pub(crate) mod proto {
     #![allow(missing_docs, unreachable_pub, reason = "generated")]
     ucrpc::include_proto!("ucrpc.program");
 }
@@ -27,7 +27,7 @@ use proto::{
 };
 
 /// Long enough for a busy machine and valgrind.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How often a new channel is asked whether it has changed its transport.
 const LOOK_AGAIN: Duration = Duration::from_millis(1);

@@ -1,17 +1,17 @@
 //! Buffers that callers supplied for the attachments of their responses.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use prost::Message;
+use rustc_hash::FxHashMap;
 use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mutex};
 
 use super::call::{Call, RawCaller};
 use crate::Status;
 use crate::call::{RecvLoan, Response, ResponseMemory, SharedList};
-use crate::wire::{Limits, Step, parse};
+use crate::wire::{Limits, PrpcHead, Step, parse, plain::peek_attachment};
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// Makes the call, and receives the response's attachment into a list of buffers, which are filled one after the other.
@@ -76,7 +76,7 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
 /// At any time a buffer belongs to this map, to the transport or to its call: to whoever took it out of the map under
 /// the lock. So if a call is dropped while its attachment arrives, the buffer stays with the transport.
 pub(super) struct ReceiveBuffers {
-    waiting: Mutex<HashMap<i64, ResponseMemory>>,
+    waiting: Mutex<FxHashMap<i64, ResponseMemory>>,
     /// Entries of the map. Usually there are none, and reading this is enough.
     count: AtomicUsize,
     limits: Limits,
@@ -89,7 +89,7 @@ impl ReceiveBuffers {
         Arc::new(Self { waiting: Mutex::default(), count: AtomicUsize::new(0), limits, otherwise })
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<i64, ResponseMemory>> {
+    fn lock(&self) -> MutexGuard<'_, FxHashMap<i64, ResponseMemory>> {
         self.waiting.lock()
     }
 
@@ -137,19 +137,30 @@ impl ReceiveBuffers {
     }
 
     fn find(&self, announced: &Announcement<'_>) -> Option<RecvPlan> {
-        let Ok(Step::Prpc(prpc)) = parse(announced.head, &self.limits) else { return None };
+        let (id, len, is_packed) = match peek_attachment(announced.head, &self.limits) {
+            Some((id, len)) => (id, len, false),
+            None => {
+                let Ok(Step::Prpc(PrpcHead { meta, layout })) = parse(announced.head, &self.limits) else {
+                    return None;
+                };
+                meta.response?;
+                let is_packed = meta.compress_type != 0 || meta.checksum_type != 0 || meta.request.is_some();
+                (meta.correlation_id, layout.body_len.into(), is_packed)
+            }
+        };
         // Here the body is the message, which never goes into a caller's buffer.
-        if prpc.meta.response.is_none() || u64::from(prpc.layout.body_len) != announced.body_len {
+        if len != announced.body_len {
             return None;
         }
-        let (len, meta) = (prpc.layout.body_len as usize, &prpc.meta);
+
+        let len = len as usize;
         let suits = |memory: &ResponseMemory| match memory {
             // A small part of its frame would be copied out of the buffer again. `copy_in` puts it there after that.
             ResponseMemory::Buffer(buf) => buf.len() >= len && keep::is_shared(len, announced.head.len() + len),
             // The caller unpacks a response with compression or a checksum, and needs its attachment in one piece.
-            ResponseMemory::List(_) => meta.compress_type == 0 && meta.checksum_type == 0 && meta.request.is_none(),
+            ResponseMemory::List(_) => !is_packed,
         };
-        match self.take_if(meta.correlation_id, suits)? {
+        match self.take_if(id, suits)? {
             ResponseMemory::Buffer(buf) => Some(RecvPlan::Into(buf)),
             ResponseMemory::List(list) => list.take(len).map(RecvPlan::IntoList),
         }

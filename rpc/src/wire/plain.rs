@@ -19,6 +19,22 @@ fn meta_of<'a>(frame: &'a [u8], is_prpc: bool, limits: &Limits) -> Option<&'a [u
     (header.frame_len() == frame.len() as u64 && header.is_within(limits)).then_some(meta)
 }
 
+/// The field `response`, with the code of success.
+const SUCCEEDED: [u8; 4] = [0x12, SUCCESS.len() as u8, SUCCESS[0], SUCCESS[1]];
+
+/// The correlation id and the attachment's length, if `head` is all of a response that is plain but for that attachment.
+#[inline]
+pub(crate) fn peek_attachment(head: &[u8], limits: &Limits) -> Option<(i64, u64)> {
+    let header = Header::decode(head).filter(|header| header.is_prpc && header.is_within(limits))?;
+    let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
+
+    let mut reader = Reader::new(Reader::of_meta(meta).rest().strip_prefix(&SUCCEEDED)?);
+    let correlation_id = reader.take_number(4)? as i64;
+    let len = reader.take_number(5)?;
+    (reader.is_empty() && header.frame_len().checked_sub(len) == Some(head.len() as u64))
+        .then_some((correlation_id, len))
+}
+
 /// A plain response.
 pub(crate) struct PlainResponse {
     pub(crate) correlation_id: i64,
@@ -28,11 +44,8 @@ pub(crate) struct PlainResponse {
 impl PlainResponse {
     #[inline(always)]
     pub(crate) fn decode(frame: &[u8], limits: &Limits) -> Option<Self> {
-        /// The field `response`, with the code of success.
-        const BEGINNING: [u8; 4] = [0x12, SUCCESS.len() as u8, SUCCESS[0], SUCCESS[1]];
-
         let meta = meta_of(frame, true, limits)?;
-        let mut reader = Reader::new(meta.strip_prefix(&BEGINNING)?);
+        let mut reader = Reader::new(meta.strip_prefix(&SUCCEEDED)?);
         let correlation_id = reader.take_number(4)? as i64;
         reader.is_empty().then_some(Self { correlation_id, message_at: FRAME_HEADER_LEN + meta.len() })
     }
@@ -149,6 +162,9 @@ pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
         return true;
     }
     let full = if let Ok(Step::Prpc(full)) = parse(frame, limits) { Some(full) } else { None };
+    if let (Some(peeked), Some(full)) = (peek_attachment(frame, limits), &full) {
+        assert_eq!(peeked, (full.meta.correlation_id, full.layout.body_len.into()));
+    }
     let own = full.as_ref().and_then(|full| full.meta.request).map(|own| (own.service_name, own.method_name));
     if let (Some(peeked), Some((service, method))) = (peek_names(frame), own) {
         assert_eq!(peeked, [service.as_bytes(), method.as_bytes()]);
@@ -257,6 +273,8 @@ mod tests {
             let small = if random.u8(..3) == 0 { any_stream_frame(&mut random) } else { any_plain_frame(&mut random) };
             let head = enlarged(&small);
             assert_eq!(peek_names(&head), peek_names(&small));
+            let id = PlainResponse::decode(&small, &LIMITS).map(|plain| plain.correlation_id);
+            assert_eq!(peek_attachment(&head, &LIMITS), id.map(|id| (id, 1 << 20)));
 
             let mut meta = head[FRAME_HEADER_LEN..].to_vec();
             assert_eq!(Reader::of_meta(&meta).rest()[0], small[FRAME_HEADER_LEN]);

@@ -15,6 +15,7 @@ export! {
     control
     credit
     curve
+    direct
     error
     header
     hello

@@ -337,6 +337,12 @@ impl<F> Connection<F> {
         self.life.is_open()
     }
 
+    /// Returns true if [`Self::poll`] has nothing to do.
+    #[inline]
+    pub fn is_settled(&self) -> bool {
+        self.is_open() && self.controls.is_empty() && !self.recv.as_ref().is_some_and(RecvCredit::is_due)
+    }
+
     /// Begins to close this side, which may take `linger`.
     pub fn close(&mut self, now: Instant, linger: Duration) {
         self.life.close(now, linger);

@@ -195,11 +195,16 @@ impl RecvCredit {
         self.consumed.bytes += frames.bytes.min(held.bytes);
     }
 
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        !below(self.consumed, self.return_from)
+    }
+
     /// Takes the credit to return now, if it is worth it. It covers everything consumed since the last return.
     #[inline]
     #[must_use = "credit that is taken and not sent is lost"]
     pub fn take_return(&mut self) -> Option<Credit> {
-        if below(self.consumed, self.return_from) {
+        if !self.is_due() {
             return None;
         }
         let returned = std::mem::take(&mut self.consumed);

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `header` | the header of every native frame, and the prefix that delimits frames on a byte stream |
 //! | `part` | one body in several active messages |
+//! | `direct` | bodies that the receiver reads without UCX's rendezvous |
 //! | `control` | the payloads of control frames |
 //! | `curve` | the header of Curve's UCX messages (`ucx+cm://`) |
 //! | `hello` | the negotiation messages |
@@ -46,6 +47,7 @@ mod connection;
 mod control;
 mod credit;
 mod curve;
+mod direct;
 mod error;
 mod header;
 mod hello;

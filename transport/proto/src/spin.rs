@@ -196,6 +196,7 @@ mod tests {
         let (mut spin, start) = (Spin::default(), Instant::now());
         for _ in 0..MISSES {
             assert_eq!(wait(&mut spin, start, &[0]), [false]);
+            spin.checked = Some(Duration::ZERO);
             spin.found_work(|| OFF_CORE);
         }
         assert_eq!(pause(&mut spin, start), FIRST_PAUSE);

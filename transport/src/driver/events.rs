@@ -313,8 +313,11 @@ impl Core {
     fn on_fetched(&mut self, key: Key, op: UcxOp, buf: RecvBuf, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let (core, io, failed) = (&mut conn.core, &mut self.io, result.is_err());
+        let mut is_plain = false;
         let result = match conn.state.link_mut() {
             Some(Link::Ucx(link)) => {
+                // As with a whole message, nothing happens then but the delivery of frames.
+                is_plain = matches!(op, UcxOp::Fetch { .. }) && link.no_room.is_empty() && link.held.is_empty();
                 let next = link.on_read_ended(io, failed);
                 link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))).and(next)
             }
@@ -323,7 +326,9 @@ impl Core {
         };
         core.wake_reader();
         let result = result.map_err(|error| if failed { conn.end_by_ucx(error) } else { error });
-        self.settle(key, result);
+        if result.is_err() || !is_plain || !conn.core.proto.is_settled() {
+            self.settle(key, result);
+        }
     }
 }
 

@@ -39,7 +39,7 @@ use crate::{
         order::Reorder,
     },
     shared::{connection::Outgoing, send::Numbering},
-    ucx::{EndpointId, Mode, Rendezvous, Worker},
+    ucx::{EndpointId, Mode, Rendezvous, Source, Worker},
 };
 
 /// The content of the PING that announces this side's close.
@@ -188,7 +188,10 @@ impl CmLink {
         let header = Header::decode(header)?;
         let data = match data {
             Held::Here(data) => data,
-            Held::Remote(data) => return self.on_announced(core, io, header, data.first),
+            Held::Remote(data) => {
+                let Source::Rendezvous(rndv) = data.first else { unreachable!("only batches announce direct reads") };
+                return self.on_announced(core, io, header, rndv);
+            }
         };
         let content = data.slice(header.content(data.len())?..);
         match header.command {

@@ -2,12 +2,14 @@
 //! the peer is alive.
 
 mod batch;
+mod direct;
 pub(crate) mod incoming;
 mod lists;
 mod outgoing;
 pub(crate) mod pairing;
 mod parts;
 mod reads;
+mod receipts;
 mod silent;
 mod small;
 mod unprepared;
@@ -35,6 +37,7 @@ use crate::{
         ucx::lists::Lists,
         ucx::parts::Parts,
         ucx::reads::Reads,
+        ucx::receipts::Direct,
         ucx::silent::{Sample, Silence},
         ucx::unprepared::{Fetch, Unprepared},
         ucx::workers::{Broken, UcxOp, gone},
@@ -50,7 +53,7 @@ use crate::{
     },
     shared::{connection::Outgoing, reads::CardReads, send::Numbering},
     tcp::Stream,
-    ucx::{self, EndpointId, Payload, Rendezvous, Sent, Worker},
+    ucx::{self, EndpointId, Payload, Sent, Source, Worker},
 };
 
 /// Frames up to this size, bytes, are copied into one contiguous message. That is cheaper than a second slice or a
@@ -95,6 +98,7 @@ pub(crate) struct Path {
     /// True if the peer's RDMA card reads the bodies.
     has_card: bool,
     batch: Batch,
+    direct: Direct,
     peer_features: u64,
 }
 
@@ -106,7 +110,9 @@ impl Path {
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { max_reads };
         let batch = Batch::new(peer_features & proto::batch::FEATURE != 0);
         let has_card = has(&["rc_", "dc_"]) && !over_memory;
-        Self { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, peer_features }
+        let reads_directly = has_card && worker.is_some_and(Worker::reads_directly);
+        let direct = Direct::new(reads_directly && peer_features & proto::direct::FEATURE != 0);
+        Self { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, direct, peer_features }
     }
 
     /// What the connection's handles should know of a card that reads its bodies.
@@ -131,6 +137,7 @@ pub(crate) struct UcxLink {
     unread: bool,
     pub(crate) numbering: Numbering,
     batch: Batch,
+    direct: Direct,
     peer_reads_parts: bool,
     pub(crate) lists: Lists,
     parts: Parts,
@@ -166,7 +173,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, peer_features }: Path,
+        Path { rendezvous_from, max_fetches, max_reads, over_memory, has_card, batch, direct, peer_features }: Path,
     ) -> Self {
         Self {
             ep,
@@ -178,6 +185,7 @@ impl UcxLink {
             unread: true,
             numbering,
             batch,
+            direct,
             peer_reads_parts: peer_features & part::FEATURE != 0,
             lists: Lists::new(ep, rendezvous_from, peer_features, has_card),
             parts: Parts::default(),
@@ -205,6 +213,28 @@ impl UcxLink {
     fn is_busy(&self) -> bool {
         const BUSY: u64 = 64 << 10;
         self.inflight > 0 || self.fetches > 0 || self.numbering.proto.in_flight_bytes() > BUSY
+    }
+
+    #[inline]
+    fn check_unread_answers(&self) -> Result<()> {
+        if self.inflight > MAX_INFLIGHT + MAX_UNREAD_CONTROL {
+            return Err(Error::new(ErrorKind::Limit, "the peer does not take the answers that it asks for"));
+        }
+        Ok(())
+    }
+
+    /// Sends a frame ahead of the queue. If `more` follow, its announcement may wait for them until the end of the turn.
+    fn send_large(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()> {
+        let was_empty = self.batch.is_empty();
+        send_first(self, core, io, out)?;
+        if !more {
+            return self.flush(core, io);
+        }
+
+        if was_empty && !self.batch.is_empty() {
+            io.staged.push(core.key);
+        }
+        Ok(())
     }
 
     /// Sends a PONG, which waits for no other thread. It may wait inside UCX for room in the queue pair, but then the peer hears the
@@ -266,7 +296,7 @@ impl Backend for UcxLink {
         let parts = [&head[..], if let Body::Bytes(body) = body { body } else { &[][..] }];
         let len = (parts[0].len() + parts[1].len()) as u64;
         if len > SMALL {
-            return send_first(self, core, io, out);
+            return self.send_large(core, io, out, more);
         }
         if self.has_room()? && self.numbering.admit(&core.shared, len) {
             let more = self.batch.is_burst(io) || more;
@@ -294,9 +324,7 @@ impl Backend for UcxLink {
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
-        if self.inflight > MAX_INFLIGHT + MAX_UNREAD_CONTROL {
-            return Err(Error::new(ErrorKind::Limit, "the peer does not take the answers that it asks for"));
-        }
+        self.check_unread_answers()?;
         if header.kind == Kind::Pong {
             return self.pong(core, io, &header, payload);
         }
@@ -344,13 +372,10 @@ impl Backend for UcxLink {
                 Ok(())
             }
             (Held::Remote(body), Some(target)) => {
-                let op = UcxOp::FetchFor { connection: core.key, reply };
+                let op = UcxOp::FetchFor { connection: core.key, seq, reply };
                 self.start_fetch(core, io, Fetch { seq, data: body, target, op })
             }
-            (held, None) => {
-                self.refuse(io, held);
-                Ok(())
-            }
+            (held, None) => self.refuse(core, io, seq, held),
         }
     }
 
@@ -391,6 +416,9 @@ impl Backend for UcxLink {
     fn close(&mut self, core: &mut ConnCore, io: &mut Io) {
         let orderly = core.shared.end().is_some_and(|end| end.kind().is_orderly());
         let broken = if self.over_memory && !orderly { Broken::Perhaps } else { Broken::No };
+        if let Some(worker) = io.worker_of(self.ep) {
+            worker.keep_until_closed(self.ep, self.direct.take_exposed());
+        }
         io.close_endpoint(self.ep, broken);
         if self.inflight > 0 || self.fetches > 0 {
             fail_operations(core, io, self.ep);
@@ -447,9 +475,15 @@ pub(crate) fn start_send(
 }
 
 /// Starts to fetch announced data. An event tells the end.
-pub(crate) fn start_fetch(io: &mut Io, ep: EndpointId, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
+pub(crate) fn start_fetch(
+    io: &mut Io,
+    ep: EndpointId,
+    source: impl Into<Source>,
+    buf: RecvBuf,
+    op: UcxOp,
+) -> Result<()> {
     let engine = io.engine_of(ep).ok_or_else(gone)?;
-    engine.worker.fetch(rndv, buf, engine.ops.vacant_key() as u64).map_err(|(error, _)| error)?;
+    engine.worker.fetch(source, buf, engine.ops.vacant_key() as u64).map_err(|(error, _)| error)?;
     engine.add_op(op);
     Ok(())
 }

@@ -199,7 +199,7 @@ impl Negotiation {
                 | feature(offers_rails(&local), crate::proto::rails::FEATURE)
                 | feature(shares, negotiate::SOCKET_PIECES)
                 | feature(self.may_be_invited(cx), negotiate::SHARED_MEMORY)
-                | feature(local.ucx.is_ok(), crate::proto::part::LEAD_FEATURE)
+                | feature(local.ucx.is_ok(), crate::proto::part::LEAD_FEATURE | crate::proto::direct::FEATURE)
                 | feature(is_tcp_first(cx), negotiate::TCP_FIRST),
             ucx: local.ucx.and_then(|ability| self.tls_allows_ucx(cx).map(|()| ability)),
             ..local

@@ -8,9 +8,12 @@
 //! 2 u16 length of the body
 //! 4     head, body
 //! ```
+//!
+//! The records of [direct reads](super::direct) may stand between them.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
+use super::direct::Record;
 use super::header::{self, FrameHeader, HeadPlace, Kind, MAX_HEADER};
 use crate::{Error, ErrorKind, Result, small};
 
@@ -89,6 +92,15 @@ impl<'a> Records<'a> {
         }
         self.rest = &self.rest[used..];
         small::cut(&mut self.run, RECORD_HEADER..used, used)
+    }
+
+    /// Takes the next record, if it is a valid one of a direct read.
+    #[inline]
+    pub(crate) fn next_direct(&mut self) -> Option<Record<'a>> {
+        let record = Record::decode(self.rest)?;
+        self.rest = &self.rest[record.encoded_len()..];
+        self.run.advance(record.encoded_len().min(self.run.len()));
+        Some(record)
     }
 
     /// Takes the next frame, and returns the length of its head too. Fails at a record that is incomplete or too long.

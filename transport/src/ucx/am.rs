@@ -18,7 +18,7 @@ use super::{
     mapping::Access,
     op::{Hold, Op, Sent},
     payload::{Mode, Payload},
-    readable::{Devices, Readable, Wait},
+    readable::{Devices, Exposed, Readable, Unexposed, Wait},
     status,
     worker::{AM_ID, Item, Worker},
 };
@@ -133,18 +133,68 @@ impl Worker {
         }
         self.check(ep, header)?;
 
-        let (access, payload) = match self.core().context.registry() {
+        let readable = self.make_readable(payload, mode, waited);
+        self.send_readable(ep, header, readable, mode, token)
+    }
+
+    #[inline]
+    fn make_readable(&self, payload: Payload, mode: Mode, waited: Option<Wait>) -> Readable {
+        let access = match self.core().context.registry() {
             Some(registry) if mode == Mode::Rendezvous || registry.needs.for_eager => {
                 let devices = Devices { registry, pool: self.pool.as_ref(), returns: &self.core().returns };
-                match devices.make_readable(payload, mode, waited) {
-                    Readable::Now(access, payload) => (access, payload),
-                    Readable::Later(wait, payload) => {
-                        return self.defer(ep, header, Data::Owned(payload, mode, Some(wait)), token);
-                    }
-                }
+                return devices.make_readable(payload, mode, waited);
             }
-            None if mode == Mode::Rendezvous => (self.context().access_without_devices(payload.as_slice()), payload),
-            _ => (Access::Plain, payload),
+            // The threshold that lets UCX read in place would also let it register this payload.
+            Some(registry) if registry.needs.reads_directly => Access::Copying(self.context().copying),
+            None if mode == Mode::Rendezvous => self.context().access_without_devices(payload.as_slice()),
+            _ => Access::Plain,
+        };
+        Readable::Now(access, payload)
+    }
+
+    /// Returns true if the context is set up for direct reads.
+    pub(crate) fn reads_directly(&self) -> bool {
+        self.context().registry().is_some_and(|registry| registry.needs.reads_directly)
+    }
+
+    /// Returns true if a send of this endpoint waits for its memory to be registered.
+    #[inline]
+    pub(crate) fn has_deferred(&self, ep: EndpointId) -> bool {
+        self.deferred.has(ep)
+    }
+
+    /// Makes a payload readable by the key of a region, which may take a copy.
+    #[inline]
+    #[allow(clippy::result_large_err)]
+    pub(crate) fn expose(&self, payload: Payload) -> Result<Exposed, Unexposed> {
+        Exposed::new(self.make_readable(payload, Mode::Rendezvous, None))
+    }
+
+    /// Sends by rendezvous what could not be exposed. The endpoint must have no deferred sends.
+    pub(crate) fn send_unexposed(
+        &mut self,
+        ep: EndpointId,
+        header: &[u8],
+        payload: Unexposed,
+        token: u64,
+    ) -> Result<Sent, Error> {
+        self.send_readable(ep, header, payload.0, Mode::Rendezvous, token)
+    }
+
+    #[inline]
+    fn send_readable(
+        &mut self,
+        ep: EndpointId,
+        header: &[u8],
+        readable: Readable,
+        mode: Mode,
+        token: u64,
+    ) -> Result<Sent, Error> {
+        let (access, payload) = match readable {
+            Readable::Now(access, payload) => (access, payload),
+            Readable::Later(wait, payload) => {
+                return self.defer(ep, header, Data::Owned(payload, mode, Some(wait)), token);
+            }
         };
 
         let (target, op) = self.begin(ep, header, token)?;

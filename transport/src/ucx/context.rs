@@ -90,7 +90,7 @@ impl Scope {
     }
 
     /// The sizes of the queues. `tls` has the transports that UCX may use, and so many ports are `usable`.
-    fn queues(&self, root: &Path, written: &conf::Written, tls: &str, usable: Option<u64>) -> Queues {
+    fn queues(&self, ucx: &Ucx, root: &Path, written: &conf::Written, tls: &str, usable: Option<u64>) -> Queues {
         let has_mlx5 = lanes::has_mlx5(root);
         let Some(usable) = usable else { return Queues::new(written, tls, None, has_mlx5) };
 
@@ -99,6 +99,11 @@ impl Scope {
         if lanes::allows(tls, "rc") {
             let ports = if self.ports().is_empty() { usable } else { self.ports().len() as u64 };
             queues.divide(written, capacity.send_queues(root, usable, ports, queues.rc_buffers()), has_mlx5);
+
+            // A direct read takes one port, whereas a rendezvous spreads over two. It is tested from this version on.
+            if ports == 1 && ucx.at_least(1, 18) {
+                queues.allow_direct_reads(written, tls);
+            }
         }
         queues
     }
@@ -288,7 +293,7 @@ impl Context {
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
             return Err(FallbackReason::NoDevice(text.into()));
         }
-        let queues = scope.queues(root, &chosen, allowed, port_count);
+        let queues = scope.queues(ucx, root, &chosen, allowed, port_count);
         of_scope.extend(port_count.and_then(|_| scope.without_indirect_keys(ucx, root, &chosen)));
 
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
@@ -297,8 +302,7 @@ impl Context {
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
         let changes = changes.chain(uncached::settings(root, ucx.version()));
         let changes = changes.chain(of_scope.iter().map(|(name, value)| (*name, value.as_str())));
-        let (unused, of_ucp) =
-            init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, scope, usable, &error))?;
+        let (unused, of_ucp) = init(ucx, changes, &queues).map_err(|error| not_started(ucx, scope, usable, &error))?;
         let handle = unused.handle;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
@@ -464,12 +468,16 @@ fn agreement(ucx: &Ucx, lanes: Lanes, used: &Values, defaults: Values) -> Agreem
 
 /// Starts UCX with these names and values changed in its configuration. Also returns the settings of UCP itself, which
 /// every version prints.
-fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(Unused, Values), Error> {
+fn init<'a>(
+    ucx: &'static Ucx,
+    changes: impl Iterator<Item = (&'a str, &'a str)>,
+    queues: &'a Queues,
+) -> Result<(Unused, Values), Error> {
     let mut config = ptr::null_mut();
     // SAFETY: no prefix, no file, a place to write to.
     let status = unsafe { ucx.ucp_config_read(ptr::null(), ptr::null(), &mut config) };
     status::check(ucx, "reading the configuration of ucx", status)?;
-    for (name, value) in changes {
+    for (name, value) in changes.chain(queues.ours()) {
         let (Ok(c_name), Ok(c_value)) = (CString::new(name), CString::new(value)) else { continue };
         // SAFETY: the configuration was read above; both texts end with zero and are copied.
         let status = unsafe { ucx.ucp_config_modify(config, c_name.as_ptr(), c_value.as_ptr()) };
@@ -491,6 +499,9 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
     params.field_mask =
         u64::from(sys::UCP_PARAM_FIELD_FEATURES | sys::UCP_PARAM_FIELD_MT_WORKERS_SHARED | sys::UCP_PARAM_FIELD_NAME);
     params.features = u64::from(sys::UCP_FEATURE_AM | sys::UCP_FEATURE_WAKEUP);
+    if queues.reads_directly {
+        params.features |= u64::from(sys::UCP_FEATURE_RMA);
+    }
     params.mt_workers_shared = 1;
     params.name = c"ucrpc".as_ptr();
     let mut handle = ptr::null_mut();
@@ -521,5 +532,6 @@ fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, eac
         costs: queues.costs(interfaces, each, pairs),
         for_eager: !queues.copy_eager_messages(),
         pins_targets: !ucx.at_least(1, 14),
+        reads_directly: queues.reads_directly,
     })
 }

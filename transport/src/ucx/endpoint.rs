@@ -23,19 +23,23 @@
 //! protocol first confirms that everything has arrived.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     collections::HashMap,
     ffi::c_void,
     mem,
     ptr::{self, NonNull},
+    rc::Rc,
 };
 
 use ucx_sys::{self as sys, ucp_ep_h};
 
 use super::{
     callback,
+    get::{Key, Keys, Location},
     ids::EndpointId,
     inspect::printed,
+    readable::Exposed,
+    reservations::Remains,
     status,
     worker::{AM_ID, Core, Worker},
 };
@@ -76,6 +80,9 @@ pub(super) struct Slot {
     introduced_late: Cell<bool>,
     /// An endpoint that no connection uses has none, and sends nothing.
     share: Cell<Option<Share>>,
+    keys: RefCell<Keys>,
+    /// Payloads that the peer may still read, although their connection has ended.
+    exposed: Cell<Vec<Exposed>>,
 }
 
 impl Slot {
@@ -162,6 +169,8 @@ impl Table {
                 introduced: Cell::new(false),
                 introduced_late: Cell::new(false),
                 share: Cell::new(None),
+                keys: RefCell::default(),
+                exposed: Cell::default(),
             };
             let slot = NonNull::from(Box::leak(Box::new(slot)));
             self.slots.push(slot);
@@ -173,6 +182,7 @@ impl Table {
     fn retire(&mut self, slot: &Slot) {
         slot.generation.set(slot.generation.get().wrapping_add(1));
         slot.closing.set(true);
+        slot.keys.take();
         self.by_handle.remove(&(slot.ep.get() as usize));
     }
 
@@ -275,6 +285,22 @@ impl Worker {
         if let Some(slot) = self.core().endpoints.borrow().slot(id) {
             slot.share.set(share);
         }
+    }
+
+    /// Lets an endpoint that is about to be closed keep payloads until the peer's card can no longer read them.
+    pub(crate) fn keep_until_closed(&self, id: EndpointId, payloads: Vec<Exposed>) {
+        if let Some(slot) = self.core().endpoints.borrow().slot(id) {
+            slot.exposed.set(payloads);
+        }
+    }
+
+    #[inline]
+    pub(super) fn key_of(&self, location: &Location) -> Result<Rc<Key>, Error> {
+        let table = self.core().endpoints.borrow();
+        let Target { ep, .. } = table.target(location.ep)?;
+        let mut keys = table.slot(location.ep).ok_or_else(stale)?.keys.borrow_mut();
+        // SAFETY: the slot holds this endpoint.
+        unsafe { keys.get(self.core().ucx, ep, &location.key) }
     }
 
     /// Sends a first message that has only a header. It makes each side's endpoint known to the other.
@@ -436,10 +462,17 @@ impl Worker {
         let ep = slot.ep.replace(ptr::null_mut());
         core.endpoints.borrow_mut().free.push(place);
 
-        match slot.share.take().filter(|_| !slot.failed.get() && self.lanes(ep).contains("rc_")) {
+        let share = slot.share.take().filter(|_| !slot.failed.get() && self.lanes(ep).contains("rc_"));
+        let remains = Remains { share, exposed: slot.exposed.take() };
+        if remains.share.is_some() {
             // SAFETY: the slot held a live endpoint.
-            Some(share) => unsafe { self.close_with_share(ep, share, || self.close_by_force(ep)) },
-            None => self.close_by_force(ep),
+            return unsafe { self.close_with_share(ep, remains, || self.close_by_force(ep)) };
+        }
+
+        self.close_by_force(ep);
+        if !remains.exposed.is_empty() {
+            // The failure of one lane does not show that the others have stopped.
+            self.keep_until_flushed(remains);
         }
     }
 

@@ -11,14 +11,15 @@ use super::status;
 use crate::{
     error::Error,
     memory::{Handle, locked::Charge},
+    proto::direct::is_host_key,
 };
 
 /// How UCX gets at the memory of an operation.
 pub(super) enum Access {
     /// As it likes, because it will not register the memory.
     Plain,
-    /// By the registration of a region.
-    Region { memh: sys::ucp_mem_h, _region: Handle },
+    /// By the registration of a region, which also owns the packed key.
+    Region { memh: sys::ucp_mem_h, key: Option<NonNull<[u8]>>, _region: Handle },
     /// By a handle for this operation.
     Single(Mapping),
     /// As that access says, but UCX pins the memory once more, which the charge pays for.
@@ -68,7 +69,7 @@ impl Mapper {
         let status = unsafe { self.ucx.ucp_mem_map(self.context, &params, &mut memh) };
         status::check(self.ucx, "registering memory", status)?;
 
-        Ok(Mapping { mapper: self, memh, _charge: charge })
+        Ok(Mapping { mapper: self, memh, key: None, _charge: charge })
     }
 }
 
@@ -76,6 +77,8 @@ impl Mapper {
 pub(super) struct Mapping {
     mapper: &'static Mapper,
     pub(super) memh: sys::ucp_mem_h,
+    /// What a peer needs for direct reads.
+    key: Option<Vec<u8>>,
     _charge: Option<Charge>,
 }
 
@@ -87,16 +90,23 @@ unsafe impl Sync for Mapping {}
 impl Mapping {
     /// Call this before dispatchers share the mapping. On NVIDIA's cards, UCX may make a second key when it first packs one, and
     /// takes no lock for that.
-    pub(super) fn make_keys(&self) {
+    pub(super) fn make_keys(&mut self) {
         let ucx = self.mapper.ucx;
         let mut packed = ptr::null_mut();
         let mut len = 0;
-        // SAFETY: a live mapping of this context, and places to write to. The buffer is released once.
+        // SAFETY: a live mapping of this context, and places to write to. The buffer has `len` bytes, and is released once, after the copy.
         unsafe {
             if ucx.ucp_rkey_pack(self.mapper.context, self.memh, &mut packed, &mut len) == sys::ucs_status_t::UCS_OK {
+                let key = std::slice::from_raw_parts(packed.cast::<u8>(), len);
+                self.key = is_host_key(key).then(|| key.to_vec());
                 ucx.ucp_rkey_buffer_release(packed);
             }
         }
+    }
+
+    /// The fields of an [`Access::Region`]. They stay valid if the mapping moves.
+    pub(super) fn handles(&self) -> (sys::ucp_mem_h, Option<NonNull<[u8]>>) {
+        (self.memh, self.key.as_deref().map(NonNull::from))
     }
 
     pub(super) fn is_of(&self, mapper: &Mapper) -> bool {

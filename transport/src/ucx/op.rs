@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use ucx_sys as sys;
 
-use super::{callback, copying::Span, mapping::Access, payload::Payload, window::Window, worker::Core};
+use super::{callback, copying::Span, get::Get, mapping::Access, payload::Payload, window::Window, worker::Core};
 use crate::{buffer::RecvBuf, memory::PoolBuf};
 
 /// How many free operations to keep for reuse.
@@ -51,6 +51,8 @@ pub(super) struct Op {
     pub(super) core: NonNull<Core>,
     pub(super) token: u64,
     pub(super) hold: Hold,
+    /// It is set until a direct read has ended.
+    pub(super) get: Option<Get>,
     /// The header, followed by the payload if it was copied.
     pub(super) buffer: Vec<u8>,
     /// The payload or the target, if UCX copies it.
@@ -131,7 +133,8 @@ impl Ops {
         let param: sys::ucp_request_param_t = unsafe { std::mem::zeroed() };
         let (hold, place) = (Hold::Nothing, self.all.len());
         let (buffer, spans) = (Vec::new(), Vec::new());
-        let op = Box::new(Op { core, token: 0, hold, buffer, spans, param, new_bytes: 0, place, in_use: false });
+        let op =
+            Box::new(Op { core, token: 0, hold, get: None, buffer, spans, param, new_bytes: 0, place, in_use: false });
         let op = NonNull::from(Box::leak(op));
         self.all.push(op);
         let param = sys::ucp_request_param_t {

@@ -35,6 +35,9 @@ const USUAL_COMPLETIONS: u64 = 4096;
 /// What a send takes of its queue pair's ring, bytes: four blocks with `rc_mlx5`.
 const RING_ENTRY: u64 = 256;
 
+/// With direct reads, UCX reads in place from this many bytes on, and through its own buffers below.
+pub(super) const IN_PLACE_FROM: usize = (16 << 10) - 1;
+
 const RC: [&str; 2] = ["rc_verbs", "rc_mlx5"];
 
 /// The settings that size RC's send queues.
@@ -79,6 +82,7 @@ pub(super) struct Queues {
     ours: Vec<(String, String)>,
     /// The lengths of RC's send queues, if they are divided into shares.
     lengths: Option<Lengths>,
+    pub(super) reads_directly: bool,
 }
 
 impl Queues {
@@ -110,7 +114,7 @@ impl Queues {
         let mut settings = user.clone();
         settings.extend(ours.iter().map(|(name, value)| (format!("UCX_{name}"), (*value).to_owned())));
         let ours = ours.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-        Self { settings, ours, lengths: None }
+        Self { settings, ours, lengths: None, reads_directly: false }
     }
 
     /// Sizes RC's send queues for [shares](crate::proto::shares), unless the user has sized them.
@@ -132,6 +136,21 @@ impl Queues {
         if !user.keys().any(|name| name.ends_with("TX_POLL_ALWAYS")) {
             self.ours.push(("RC_TX_POLL_ALWAYS".into(), "y".into()));
         }
+    }
+
+    /// Sets UCX up for [direct reads](crate::proto::direct), unless the user has chosen its protocols, or `tls` has more than RC and UD.
+    /// With other transports, they would give each endpoint further lanes.
+    pub(super) fn allow_direct_reads(&mut self, user: &BTreeMap<String, String>, tls: &str) {
+        const PROTOCOLS: [&str; 5] = ["ZCOPY_THRESH", "BCOPY_THRESH", "PROTO_ENABLE", "PROTOS", "RNDV_SCHEME"];
+
+        let has_only_verbs = tls.split(',').all(|name| name.starts_with("rc") || name.starts_with("ud"));
+        if !has_only_verbs || PROTOCOLS.iter().any(|name| user.contains_key(&format!("UCX_{name}"))) {
+            return;
+        }
+
+        self.ours.retain(|(name, _)| name != "ZCOPY_THRESH");
+        self.ours.push(("ZCOPY_THRESH".into(), IN_PLACE_FROM.to_string()));
+        self.reads_directly = true;
     }
 
     /// What connections with so many queue `pairs` cost, if `resources` have RC. Those are as for [`worker_size`](Self::worker_size),

@@ -3,7 +3,7 @@
 //! A dispatcher registers no region of the pool for that, because all of its connections would wait. The send waits for another thread
 //! instead, at most twice: for the region of its payload, and for that of the buffer through which it is copied.
 
-use std::sync::Arc;
+use std::{ptr::NonNull, sync::Arc};
 
 use super::{
     lent::Returns,
@@ -18,6 +18,42 @@ pub(super) enum Readable {
     /// The worker is woken when the wait is over.
     Later(Wait, Payload),
 }
+
+/// The payload of a [direct read](crate::proto::direct). Its memory and its key stay valid until this is dropped, which must wait for the
+/// receipt or be left to `Worker::keep_until_closed`. The peer would otherwise take other bytes for those of the payload.
+pub(crate) struct Exposed {
+    key: NonNull<[u8]>,
+    /// It comes first, because a registration must be dropped before its memory.
+    _access: Access,
+    payload: Payload,
+}
+
+impl Exposed {
+    #[inline]
+    #[allow(clippy::result_large_err)]
+    pub(super) fn new(readable: Readable) -> Result<Self, Unexposed> {
+        match readable {
+            Readable::Now(access @ Access::Region { key: Some(key), .. }, payload) => {
+                Ok(Self { key, _access: access, payload })
+            }
+            other => Err(Unexposed(other)),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self) -> &[u8] {
+        self.payload.as_slice()
+    }
+
+    #[inline]
+    pub(crate) fn key(&self) -> &[u8] {
+        // SAFETY: the bytes belong to a mapping of the region that the access holds, and never change.
+        unsafe { self.key.as_ref() }
+    }
+}
+
+/// A payload that needs UCX's rendezvous after all, with what has been done to make it readable.
+pub(crate) struct Unexposed(pub(super) Readable);
 
 /// A send's wait for the registration of a region.
 pub(super) struct Wait {

@@ -42,6 +42,8 @@ pub(super) struct Needs {
     pub(super) for_eager: bool,
     /// True if UCX registers the target of each fetch, although it gets our registration. Versions before 1.14 do.
     pub(super) pins_targets: bool,
+    /// True if the context is set up for [direct reads](crate::proto::direct).
+    pub(super) reads_directly: bool,
 }
 
 /// The way of a transfer between its memory and UCX.
@@ -182,24 +184,25 @@ impl Registry {
     fn in_region(&'static self, region: Handle) -> Option<Access> {
         let registration = region.downcast_ref::<Registration>()?;
         if registration.first.is_of(&self.mapper) {
-            return Some(Access::Region { memh: registration.first.memh, _region: region });
+            let (memh, key) = registration.first.handles();
+            return Some(Access::Region { memh, key, _region: region });
         }
 
         let mut others = registration.others.lock();
-        let memh = match others.iter().find(|mapping| mapping.is_of(&self.mapper)) {
-            Some(mapping) => mapping.memh,
+        let (memh, key) = match others.iter().find(|mapping| mapping.is_of(&self.mapper)) {
+            Some(mapping) => mapping.handles(),
             None if self.is_paused() => return None,
             None => {
                 let memory = registration.memory;
                 let mapping = fork::register_inheritable(memory, || self.map(memory, Use::Region))?;
-                let memh = mapping.memh;
+                let handles = mapping.handles();
                 others.push(mapping);
-                memh
+                handles
             }
         };
         drop(others);
 
-        Some(Access::Region { memh, _region: region })
+        Some(Access::Region { memh, key, _region: region })
     }
 
     /// Registers memory for one operation, if that is possible.
@@ -255,7 +258,7 @@ impl Registry {
     }
 
     fn map(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Mapping> {
-        let mapping = self.map_uncounted(memory, purpose)?;
+        let mut mapping = self.map_uncounted(memory, purpose)?;
         if purpose == Use::Region {
             mapping.make_keys();
         }
@@ -328,7 +331,8 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs = Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true };
+        let needs =
+            Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true, reads_directly: false };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))

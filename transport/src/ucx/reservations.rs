@@ -1,24 +1,32 @@
 //! The locked memory behind a worker's [shares](crate::proto::shares), and the shares that closed endpoints still hold.
 
-use super::registry::Registry;
+use std::collections::HashMap;
+
+use super::{readable::Exposed, registry::Registry};
 use crate::{
     memory::locked::Charge,
     proto::shares::{Account, Share},
 };
+
+/// What a closed endpoint holds until its queue pairs have stopped.
+pub(super) struct Remains {
+    pub(super) share: Option<Share>,
+    pub(super) exposed: Vec<Exposed>,
+}
 
 pub(super) struct Reservations {
     pub(super) account: Account,
     registry: &'static Registry,
     charges: Vec<Charge>,
     has_warned: bool,
-    /// The endpoint that is being closed: the address of its last flush, and its share.
-    pub(super) closing: Option<(usize, Share)>,
-    /// Closed endpoints whose last flush waits for the card.
-    pub(super) draining: Vec<Share>,
+    /// The endpoint that is being closed: the address of its last flush, and what it holds.
+    pub(super) closing: Option<(usize, Remains)>,
+    /// Closed endpoints whose last flush waits for the card, by its address.
+    pub(super) draining: HashMap<usize, Remains>,
     /// Closed endpoints that had no room even for that flush.
-    pub(super) blocked: Vec<Share>,
+    pub(super) blocked: Vec<Remains>,
     /// Such endpoints for which a flush of the whole worker is waiting.
-    pub(super) awaited: Vec<Share>,
+    pub(super) awaited: Vec<Remains>,
 }
 
 impl Reservations {

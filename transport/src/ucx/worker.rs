@@ -30,6 +30,7 @@ use super::{
     ids::{EndpointId, WorkerId},
     lent::{Desc, Rendezvous, Return, Returns},
     op::{Op, Ops},
+    readable::Exposed,
     reservations::Reservations,
     status,
 };
@@ -103,6 +104,7 @@ pub(super) enum Item {
     Resumed { token: u64, result: Result<(), Error> },
     Failed { ep: EndpointId, status: ucs_status_t },
     Request(u64),
+    Released(Vec<Exposed>),
 }
 
 /// The state that callbacks use. It has a stable address and is only accessed through shared references.
@@ -384,6 +386,12 @@ impl Worker {
             return Some(match item {
                 Item::Message { header, data, from } => Event::Message { header, data, from },
                 Item::Announced { header, rndv, from } => Event::Announced { header, rndv, from },
+                // SAFETY: UCX has called back for it, and each operation is in the queue at most once.
+                Item::Ended { op, status } if unsafe { self.continue_get(op, status) } => continue,
+                Item::Released(payloads) => {
+                    drop(payloads);
+                    continue;
+                }
                 Item::Ended { op, status } => self.finish(op, status),
                 Item::Resumed { token, result } => {
                     core.sends.set(core.sends.get() - 1);
@@ -554,6 +562,10 @@ impl Worker {
         for desc in core.forked.take() {
             // SAFETY: lent by this worker, and its one owner is gone. Without another progress, UCX does not use it again.
             unsafe { core.ucx.ucp_am_data_release(core.handle, desc.0.as_ptr().cast()) };
+        }
+        for op in core.ops.borrow().in_use() {
+            // SAFETY: UCX has no pointer to this field. It may still use the key, which is freed with the worker's pool.
+            mem::forget(unsafe { (*op.as_ptr()).get.take() });
         }
         // SAFETY: no lent memory is left. The remaining endpoints were never connected, and their slots outlive this
         // call. Nobody signals the worker any more, and `ended` ensures that this happens only once.

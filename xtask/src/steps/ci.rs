@@ -93,6 +93,7 @@ pub(super) const STEPS: &[Step] = &[
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored",
             "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 cargo xtask card \
              cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",
         ]),
@@ -109,15 +110,18 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- costs/heap_",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- blocks/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- keys/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
-             cargo test --workspace --test verbs -- with_seed_1",
+             cargo test --workspace --test verbs -- nothing_with_seed_1",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt any-device/a_paused",
         ],
         long_adds: &[
             "cargo xtask card --connectx cargo test --workspace --test verbs -- costs/",
             "cargo xtask card --connectx cargo test --workspace --test verbs -- keys/",
             "cargo xtask card --connectx cargo test --workspace --test verbs -- silent/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx sh xtask/scripts/card-conversations.sh",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt",
         ],
         ..STEP

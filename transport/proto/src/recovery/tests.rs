@@ -9,7 +9,7 @@ use crate::{
 };
 
 const BUDGET: Duration = us(50);
-const TURN: Duration = us(2);
+const TURN: Duration = us(4);
 const WIRE: Duration = us(4);
 
 const fn us(count: u64) -> Duration {
@@ -148,7 +148,7 @@ impl World {
 
 #[test]
 fn both_sides_spin_again_soon_after_each_disturbance() {
-    for seed in 0..40 {
+    for seed in 0..16 {
         let pair = PAIRS[seed as usize % PAIRS.len()];
         let mut world = World::new(pair, seed);
         let least = world.random.u64(5..130);

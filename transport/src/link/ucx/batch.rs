@@ -17,6 +17,9 @@ pub(crate) struct Batch {
     /// The header of the first frame, while there is one.
     pub(super) first: Option<FrameHeader>,
     pub(super) records: Vec<u8>,
+    /// Some records belong to direct reads, and so many of them announce a body.
+    pub(super) has_direct: bool,
+    pub(super) bodies: u32,
     /// The last turn in which the application has sent frames, and how many.
     burst: (u64, u32),
 }

@@ -18,6 +18,7 @@ use crate::{
         header::{FrameHeader, HeadPlace, Kind},
         part::Announcement,
     },
+    ucx::Source,
 };
 
 /// A rendezvous that waits for memory, and the fetch that it will become.
@@ -62,6 +63,7 @@ impl UcxLink {
         self.take_credit(core, io, header)?;
         if matches!(data, Held::Remote(_)) {
             core.shared.counters.rendezvous_received.add(1);
+            self.offer_direct(core, io, data.len())?;
         }
         let (connection, seq, len) = (core.key, header.seq, data.len() as usize);
         match (header.kind, data) {
@@ -105,6 +107,13 @@ impl UcxLink {
                 (is_next && head == len && allowance.take(len)).then(|| records.take(len))
             });
             seq = seq.wrapping_add(taken.messages);
+            if let Some(record) = records.next_direct() {
+                self.on_record(core, io, &mut seq, record)?;
+                while let Some(record) = records.next_direct() {
+                    self.on_record(core, io, &mut seq, record)?;
+                }
+                continue;
+            }
             let Some((frame, head)) = records.next()? else { return Ok(()) };
             self.on_whole(core, io, seq, frame, head)?;
             seq = seq.wrapping_add(1);
@@ -120,16 +129,16 @@ impl UcxLink {
         &Announcement { lead, part, ref frame, head }: &Announcement<'_>,
         data: Held,
     ) -> Result<()> {
-        let Held::Remote(Remote { first, .. }) = data else {
+        let Held::Remote(Remote { first: Source::Rendezvous(first), .. }) = data else {
             return Err(Error::new(ErrorKind::Protocol, "a part of a body without a rendezvous"));
         };
         if part.offset == 0 {
-            let body = Remote { lead: lead.into(), first, len: part.total };
+            let body = Remote { lead: lead.into(), first: first.into(), len: part.total };
             return self.on_message(core, io, (frame, head), Held::Remote(body));
         }
         core.shared.counters.rendezvous_received.add(1);
         match self.parts.of(frame.seq) {
-            Some(body) => body.next(frame.seq, part, first).and_then(|read| self.read(io, read)),
+            Some(body) => body.next(frame.seq, part, first.into()).and_then(|read| self.read(io, read)),
             // The body was refused. UCX does not tell the sender so.
             None => io.worker_of(self.ep).map(|worker| worker.refuse(first)).ok_or_else(gone),
         }
@@ -187,7 +196,14 @@ impl UcxLink {
     }
 
     /// Puts a body where the receive plan wants it. Its head has arrived, and its credit has been counted.
-    fn on_body(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Held) -> Result<()> {
+    pub(super) fn on_body(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        seq: u32,
+        head: Bytes,
+        body: Held,
+    ) -> Result<()> {
         let is_usual = matches!(&body, Held::Here(body) if body.is_empty() || !core.config.has_plans());
         let placed = if is_usual { Placed::Pool } else { receive::place(core, io, seq, &head, body.len())? };
         let connection = core.key;
@@ -211,7 +227,7 @@ impl UcxLink {
                 deliver(core, seq, frame)
             }
             (Placed::Nowhere(frame), body) => {
-                self.refuse(io, body);
+                self.refuse(core, io, seq, body)?;
                 deliver(core, seq, frame)
             }
         }
@@ -249,7 +265,7 @@ impl UcxLink {
             return self.parts.begin(seq, data, target, op).and_then(|read| self.read(io, read));
         }
         let buf = target.into_buffer().unwrap_or_else(|| Vec::new().into());
-        self.read(io, Read::Whole { rndv: data.first, buf, op })
+        self.read(io, Read::Whole { source: data.first, buf, op })
     }
 
     /// Starts a read as soon as the connection's share has room for it.
@@ -257,10 +273,10 @@ impl UcxLink {
     fn read(&mut self, io: &mut Io, read: Read) -> Result<()> {
         match self.reads.admit(read) {
             None => return Ok(()),
-            Some(Read::Whole { rndv, buf, op }) => start_fetch(io, self.ep, rndv, buf, op)?,
-            Some(Read::Part { rndv, window, connection, seq }) => {
+            Some(Read::Whole { source, buf, op }) => start_fetch(io, self.ep, source, buf, op)?,
+            Some(Read::Part { source, window, connection, seq }) => {
                 let engine = io.engine_of(self.ep).ok_or_else(gone)?;
-                let is_copied = engine.worker.fetch_window(rndv, window, engine.ops.vacant_key() as u64)?;
+                let is_copied = engine.worker.fetch_window(source, window, engine.ops.vacant_key() as u64)?;
                 engine.ops.insert(UcxOp::FetchPart { connection, seq });
                 if let Some(body) = is_copied.then(|| self.parts.of(seq)).flatten() {
                     body.note_copy();
@@ -277,10 +293,13 @@ impl UcxLink {
         self.reads.on_ended(has_failed).map_or(Ok(()), |next| self.read(io, next))
     }
 
-    pub(super) fn refuse(&self, io: &mut Io, body: Held) {
-        if let (Held::Remote(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
-            worker.refuse(rndv.first);
+    pub(super) fn refuse(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, body: Held) -> Result<()> {
+        if let (Held::Remote(Remote { first: Source::Rendezvous(rndv), .. }), Some(worker)) =
+            (body, io.worker_of(self.ep))
+        {
+            worker.refuse(rndv);
         }
+        self.confirm(core, io, seq)
     }
 
     /// Asks the pool again for the transfers that wait for memory.
@@ -300,7 +319,7 @@ impl UcxLink {
                 }
                 (Supply::Never, Waiting { seq, rndv, fetch: UcxOp::Fetch { head, .. } }) => {
                     let frame = receive::skip(core, head, rndv.len);
-                    self.refuse(io, Held::Remote(rndv));
+                    self.refuse(core, io, seq, Held::Remote(rndv))?;
                     deliver(core, seq, frame)?;
                     core.on_frames(io);
                 }
@@ -327,6 +346,9 @@ impl UcxLink {
         result: Result<Body>,
     ) -> Result<()> {
         self.fetches -= 1;
+        if let (UcxOp::Fetch { seq, .. } | UcxOp::FetchFor { seq, .. }, Ok(_)) = (&op, &result) {
+            self.confirm(core, io, *seq)?;
+        }
         self.fetching_bytes = match &result {
             _ if self.fetches == 0 => 0,
             Ok(Body::Buf(RecvBuf::Pool(buf))) => self.fetching_bytes.saturating_sub(buf.len() as u64),

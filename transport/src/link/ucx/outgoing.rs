@@ -19,7 +19,7 @@ use crate::{
         part,
     },
     shared::{connection::Outgoing, send::Numbering},
-    ucx::{self, Mode, Payload, Sent, Worker},
+    ucx::{self, Mode, Payload, Sent, Unexposed, Worker},
 };
 
 /// Largest head that travels in the header of the active message. The worker's limit may be lower.
@@ -93,19 +93,42 @@ impl UcxLink {
         (payload, mode): (Payload, Mode),
         done: Option<Completion>,
     ) -> Result<()> {
-        if mode == Mode::Rendezvous {
-            core.shared.counters.rendezvous_sent.add(1);
-        }
         let (ep, len) = (self.ep, payload.as_slice().len() as u64);
         let token = self.with_head(core, io, header, head, done, |worker, header, token| {
             worker.send_owned(ep, header, payload, mode, token)
         })?;
 
-        if let (Some(token), Some(reads), Mode::Rendezvous) = (token, core.shared.card_reads.get(), mode) {
+        if mode == Mode::Rendezvous {
+            self.note_rendezvous(core, token, len);
+        }
+        Ok(())
+    }
+
+    /// Sends a frame whose body of `len` bytes was meant for a direct read.
+    #[cold]
+    pub(super) fn send_unexposed(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        head: &[u8],
+        body: Unexposed,
+        len: u64,
+    ) -> Result<()> {
+        self.flush(core, io)?;
+        let header = self.numbering.proto.header(Some(head.len()), core.credit_due());
+        let header = FrameHeader { place: HeadPlace::InHeader, ..header };
+
+        let ep = self.ep;
+        let send = |worker: &mut Worker, header: &[u8], token| worker.send_unexposed(ep, header, body, token);
+        self.with_head(core, io, &header, head, None, send).map(|token| self.note_rendezvous(core, token, len))
+    }
+
+    fn note_rendezvous(&mut self, core: &ConnCore, token: Option<u64>, len: u64) {
+        core.shared.counters.rendezvous_sent.add(1);
+        if let (Some(token), Some(reads)) = (token, core.shared.card_reads.get()) {
             self.announced.push_back((token, len));
             reads.on_announced(len);
         }
-        Ok(())
     }
 
     /// Handles the end of the send with this token.
@@ -168,6 +191,9 @@ impl Outlet for UcxLink {
         // A tracked frame goes alone, because its completion is that of its message.
         if done.is_none() && self.batch.takes(len as usize) {
             return self.collect(core, io, &frame.head, &frame.body.into_bytes().unwrap_or_default());
+        }
+        if done.is_none() && self.suits_direct(io, &frame) {
+            return self.announce(core, io, frame);
         }
         self.flush(core, io)?;
         let body_len = frame.body.len();

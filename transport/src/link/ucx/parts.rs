@@ -8,7 +8,7 @@ use crate::{
     link::ucx::{reads::Read, workers::UcxOp},
     memory,
     proto::part::{Part, Sequence},
-    ucx::{Rendezvous, Windows},
+    ucx::{Source, Windows},
 };
 
 /// Data that is still at the peer.
@@ -16,7 +16,7 @@ pub(crate) struct Remote {
     /// The bytes before `first`, which came with its announcement.
     pub(crate) lead: Box<[u8]>,
     /// All of the data, or its first part. The peer announces the others when this one has been fetched or refused.
-    pub(crate) first: Rendezvous,
+    pub(crate) first: Source,
     pub(crate) len: u64,
 }
 
@@ -27,8 +27,9 @@ impl Remote {
     }
 }
 
-impl From<Rendezvous> for Remote {
-    fn from(whole: Rendezvous) -> Self {
+impl<S: Into<Source>> From<S> for Remote {
+    fn from(whole: S) -> Self {
+        let whole = whole.into();
         Self { lead: Box::default(), len: whole.len() as u64, first: whole }
     }
 }
@@ -44,9 +45,9 @@ pub(super) struct Fetching {
 
 impl Fetching {
     /// Checks the next part, and gives it its place in the body of frame `seq`.
-    pub(super) fn next(&mut self, seq: u32, part: Part, rndv: Rendezvous) -> Result<Read> {
-        self.sequence.admit(part, rndv.len())?;
-        Ok(Read::Part { window: self.windows.next(rndv.len()), rndv, connection: self.op.connection(), seq })
+    pub(super) fn next(&mut self, seq: u32, part: Part, source: Source) -> Result<Read> {
+        self.sequence.admit(part, source.len())?;
+        Ok(Read::Part { window: self.windows.next(source.len()), source, connection: self.op.connection(), seq })
     }
 
     pub(super) fn note_copy(&mut self) {

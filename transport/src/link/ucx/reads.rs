@@ -6,7 +6,7 @@ use crate::{
     Error, RecvBuf,
     event::poller::Key,
     link::ucx::workers::UcxOp,
-    ucx::{Rendezvous, Window},
+    ucx::{Source, Window},
 };
 
 /// A ConnectX runs so many reads of a queue pair at once. A further one holds up all sends behind it.
@@ -14,8 +14,8 @@ const CARD_DEPTH: u32 = 16;
 
 /// One announced payload, and the memory for it.
 pub(super) enum Read {
-    Whole { rndv: Rendezvous, buf: RecvBuf, op: UcxOp },
-    Part { rndv: Rendezvous, window: Window, connection: Key, seq: u32 },
+    Whole { source: Source, buf: RecvBuf, op: UcxOp },
+    Part { source: Source, window: Window, connection: Key, seq: u32 },
 }
 
 pub(super) struct Reads {

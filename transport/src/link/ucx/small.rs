@@ -5,7 +5,8 @@ use crate::{
     link::{core::ConnCore, io::Io, ucx::UcxLink},
     proto::{
         batch::{self, MAX_PAYLOAD, RECORD_HEADER},
-        header::{FrameHeader, MAX_HEADER},
+        direct::Record,
+        header::{FrameHeader, Kind, MAX_HEADER},
     },
 };
 
@@ -21,6 +22,21 @@ impl UcxLink {
             self.batch.first = Some(header);
         }
         batch::push(&mut self.batch.records, head, body);
+        Ok(())
+    }
+
+    /// Adds the record of a direct read to the batch. An announcement must take its number next.
+    #[inline]
+    pub(super) fn collect_record(&mut self, core: &mut ConnCore, io: &mut Io, record: Record<'_>) -> Result<()> {
+        if self.batch.records.len() + record.encoded_len() > MAX_PAYLOAD {
+            self.flush(core, io)?;
+        }
+        if self.batch.is_empty() {
+            self.batch.first = Some(core.proto.header(Kind::Data, self.numbering.proto.count()));
+        }
+
+        self.batch.has_direct = true;
+        record.encode(&mut self.batch.records);
         Ok(())
     }
 
@@ -50,7 +66,9 @@ impl UcxLink {
     fn send_batch(&mut self, core: &mut ConnCore, io: &mut Io, first: FrameHeader) -> Result<()> {
         let (first, mut header) = (FrameHeader { credit: core.credit_due(), ..first }, [0; MAX_HEADER]);
         let mut records = std::mem::take(&mut self.batch.records);
-        let (len, payload) = if self.numbering.proto.count() == first.seq.wrapping_add(1) {
+        let has_direct = std::mem::take(&mut self.batch.has_direct);
+        self.batch.bodies = 0;
+        let (len, payload) = if !has_direct && self.numbering.proto.count() == first.seq.wrapping_add(1) {
             (first.encode(&mut header), &records[RECORD_HEADER..])
         } else {
             (batch::encode_header(&first, &mut header), &records[..])

@@ -76,7 +76,7 @@ pub(crate) enum UcxOp {
     /// The fetch of a head that the peer sent by rendezvous.
     FetchHead { connection: Key, seq: u32, whole: bool },
     /// A fetch that the application requested.
-    FetchFor { connection: Key, reply: FetchReply },
+    FetchFor { connection: Key, seq: u32, reply: FetchReply },
     /// The fetch of a whole message in Curve's format. Its padding is dropped.
     FetchCm { connection: Key, sn: u64, pad: u16 },
 }

@@ -1,0 +1,106 @@
+//! A server that checks each block, and answers from regions that it makes and drops.
+
+use std::sync::{
+    Arc, LazyLock, Mutex,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use ucrpc::{Bytes, CallContext, MemoryRegion, Server, ServerInterceptor, Status, transport::ListenConfig};
+
+use crate::{
+    child::parent_line,
+    store::{
+        self, EchoRequest, EchoResponse, PATIENCE,
+        echo_server::{Echo, EchoServer},
+    },
+};
+
+/// Every block is a part of these bytes.
+pub static CONTENT: LazyLock<Bytes> = LazyLock::new(|| {
+    let mut bytes = vec![0; 512 << 10];
+    fastrand::Rng::with_seed(93).fill(&mut bytes);
+    bytes.into()
+});
+
+/// A copy in a region of its own, whose key ends with the last reference.
+pub async fn in_new_region(bytes: &[u8]) -> Bytes {
+    fill(&store::registered_region(bytes.len()).await, bytes).await
+}
+
+pub async fn fill(region: &MemoryRegion, bytes: &[u8]) -> Bytes {
+    let mut buffer = region.take(0..bytes.len()).await.expect("it fits");
+    buffer.copy_from_slice(bytes);
+    buffer.freeze()
+}
+
+/// A request is a command, and the start and the end of a block in [`CONTENT`].
+#[derive(Default)]
+struct State {
+    wrong_blocks: AtomicUsize,
+    /// Each handler that waits for its cancellation has a clone.
+    staying: Arc<()>,
+    /// The length of the last request's attachment.
+    last_len: AtomicUsize,
+    content: Mutex<Option<Bytes>>,
+}
+
+#[derive(Clone, Default)]
+struct Blocks(Arc<State>);
+
+impl ServerInterceptor for Blocks {
+    fn request(&self, context: &mut CallContext) -> Result<(), Status> {
+        self.0.last_len.store(context.attachment_len(), Relaxed);
+        Ok(())
+    }
+}
+
+impl Echo for Blocks {
+    async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        let words: Vec<_> = std::str::from_utf8(&request.payload).expect("text").split(' ').collect();
+        let range = words[1].parse().expect("a start")..words[2].parse().expect("an end");
+
+        match words[0] {
+            "echo" => {
+                let block = context.receive_attachment(vec![0; context.attachment_len()]).await?.freeze();
+                self.0.wrong_blocks.fetch_add((block != CONTENT[range]).into(), Relaxed);
+                context.set_attachment(block);
+            }
+            "get" => context
+                .set_attachment(self.0.content.lock().expect("no panic").as_ref().unwrap_or(&CONTENT).slice(range)),
+            "renew" => {
+                self.0.content.lock().expect("no panic").take();
+                let content = in_new_region(&CONTENT).await;
+                *self.0.content.lock().expect("no panic") = Some(content);
+            }
+            "stay" => {
+                let _staying = self.0.staying.clone();
+                std::future::pending::<()>().await;
+            }
+            command => assert_eq!(command, "ignore"),
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+/// The server's process. Each line of its input names a number to print.
+pub async fn serve() {
+    let blocks = Blocks::default();
+    let server = Server::builder().concurrent(std::env::var_os("ORDERED").is_none());
+    let mut server = server.service(EchoServer::new(blocks.clone())).interceptor(blocks.clone());
+    if std::env::var_os("ON_DEMAND").is_some() {
+        server = server.attachments_on_demand("ucrpc.example.Echo", "Echo");
+    }
+    let server = server.transport(ListenConfig::default().connection(store::connection(PATIENCE / 2)));
+    let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
+
+    println!("listening on {}", server.address());
+    while let Some(name) = tokio::task::spawn_blocking(parent_line).await.expect("no panic") {
+        match name.trim() {
+            "wrong blocks" => println!("{}", blocks.0.wrong_blocks.load(Relaxed)),
+            "staying" => println!("{}", Arc::strong_count(&blocks.0.staying) - 1),
+            "last length" => println!("{}", blocks.0.last_len.load(Relaxed)),
+            "connections" => println!("{}", server.monitor().connections().len()),
+            _ => panic!("there is no number {name}"),
+        }
+    }
+}
