@@ -349,7 +349,7 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "buffer", "frame", "framing", "lock", "log", "memory", "outcome", "plan", "queue",
+        "address", "config", "buffer", "frame", "framing", "lock", "log", "memory", "news", "outcome", "plan", "queue",
         "setters", "stats", "tls", "growing", "blocking", "turn",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],

@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     fs,
+    process::Command,
     sync::{
         LazyLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -18,6 +19,7 @@ use libtest_mimic::Trial;
 use testkit::{
     child::{self, Peer, parent_line},
     hosts::{self, Kind, Link, Place, Port},
+    process::Process,
     relay::{Pass, Relay, lose_packets},
     wait::{holds, until},
 };
@@ -31,11 +33,12 @@ use crate::store::{
 };
 
 /// The name of each case, and its client's host.
-const CASES: [(&str, Kind); 10] = [
+const CASES: [(&str, Kind); 11] = [
     ("a_gpu_host_takes_the_fabric_of_each_server", hosts::dgx_slower_storage),
     ("a_pause_of_the_server_is_no_fault_of_the_path", classic),
     ("a_pause_of_the_server_does_not_fail_ucx", classic),
     ("a_long_pause_costs_a_moment_on_tcp", classic),
+    ("a_pause_of_the_client_is_no_fault_of_the_path", classic),
     ("restarts_are_no_fault_of_the_path", classic),
     ("a_crowd_reaches_the_fast_port", classic),
     ("a_crowd_waits_on_ucx", classic),
@@ -193,6 +196,23 @@ async fn a_long_pause_costs_a_moment_on_tcp() {
     assert!(log.contains("a side was too busy") && !log.contains("rdma path"), "{log}");
 }
 
+/// The client stops while the server makes its endpoint, until the server's UCX has given that up. A stop at another moment only
+/// makes the test weaker.
+async fn pause_client() {
+    let (_server, address) = start(&plant(2, classic), &[("CARD_CREATE_MS", "400"), ("UCX_UD_VERBS_TIMEOUT", "3s")]);
+    assert_eq!(first_path(&open(&address)).await, FAST);
+
+    let client = open(&address);
+    let mut shell =
+        Process::spawn(Command::new("sh").args(["-c", "sleep 0.2; kill -STOP $PPID; sleep 5.5; kill -CONT $PPID"]));
+    first_path(&client).await;
+    assert!(shell.wait_up_to(PATIENCE).success());
+
+    until("the channel gets rdma", || holds(path(&client) == FAST, || path(&client))).await;
+    let log = read_log();
+    assert!(!log.contains("rdma path"), "{log}");
+}
+
 async fn restarts_are_no_fault_of_the_path() {
     let host = plant(2, classic);
     let (mut server, address) = start_at(&format!("auto://127.0.0.1:{}", testkit::ports::free_port()), &host, &[]);
@@ -307,6 +327,14 @@ async fn without_queue_pairs_channels_use_tcp() {
         assert!(reason.contains("queue pair"), "{reason}");
         assert_eq!(first_path(&first).await, FAST);
 
+        // Each connection would add three lines. They return once when a minute is over.
+        let lines = || read_log().lines().filter(|line| line.contains("queue pair")).count();
+        let before = lines();
+        for _ in 0..6 {
+            first_path(&open(&address)).await;
+        }
+        assert!(lines() < before + 6, "{}", read_log());
+
         set(host, "mlx5_0", "max_qp", "");
         assert_eq!(first_path(&open(&address)).await, FAST);
     }
@@ -339,6 +367,7 @@ pub async fn run_client(case: &str) {
         "a_pause_of_the_server_is_no_fault_of_the_path" => pause("auto").await,
         "a_pause_of_the_server_does_not_fail_ucx" => pause("ucx").await,
         "a_long_pause_costs_a_moment_on_tcp" => a_long_pause_costs_a_moment_on_tcp().await,
+        "a_pause_of_the_client_is_no_fault_of_the_path" => pause_client().await,
         "restarts_are_no_fault_of_the_path" => restarts_are_no_fault_of_the_path().await,
         "a_crowd_reaches_the_fast_port" => crowd("auto", 300, 3000).await,
         // The last handshakes outlast `connect_timeout`.

@@ -47,7 +47,7 @@ pub struct Silence {
     /// When the wait of the current round ends.
     due: Instant,
     is_asking: bool,
-    /// A Pong has been late by more than the timeout.
+    /// A Pong has been late by more than the timeout, or this step has begun late.
     has_paused: bool,
     /// The round in which the endpoint has failed.
     failed_in: Option<u32>,
@@ -60,6 +60,13 @@ impl Silence {
         let round = (server_features & FEATURE != 0).then_some(round);
         let due = now + round.unwrap_or(timeout);
         Self { timeout, round, rounds_over: 0, due, is_asking: false, has_paused: false, failed_in: None }
+    }
+
+    /// Like [`Self::new`], for a step of an attempt that `began` earlier. The server makes its endpoint first, so a client that has
+    /// paused since then may find it given up.
+    pub fn in_attempt(began: Instant, timeouts: Timeouts, server_features: u64, now: Instant) -> Self {
+        let has_paused = now.saturating_duration_since(began) > timeouts.connect.max(timeouts.prove);
+        Self { has_paused, ..Self::new(timeouts, server_features, now) }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -148,5 +155,18 @@ mod tests {
         assert_eq!(judge(FEATURE, 60_000, Some(30_000)), (Verdict::Excused, 60_000));
         assert_eq!(judge(FEATURE, 60_000, Some(60_100)), (Verdict::Excused, 60_100));
         assert_eq!(judge(0, 0, Some(100)), (Verdict::Lost, 100));
+    }
+
+    #[test]
+    fn a_pause_before_the_step_excuses_a_failed_endpoint() {
+        let began = Instant::now();
+        for (seconds, verdict) in [(4, Verdict::Ask), (30, Verdict::Excused)] {
+            let now = began + Duration::from_secs(seconds);
+            let mut silence = Silence::in_attempt(began, Timeouts::DEFAULT, FEATURE, now);
+            assert_eq!(silence.poll(now), Verdict::Wait);
+
+            silence.on_failure();
+            assert_eq!(silence.poll(now), verdict);
+        }
     }
 }

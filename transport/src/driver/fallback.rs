@@ -1,4 +1,5 @@
 //! Logs when connections use TCP instead of UCX. It warns once for each peer that could use UCX, until UCX works again.
+//! The same reason for the same host appears once a minute, except at the level `debug`.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -6,6 +7,7 @@ use crate::{
     FallbackReason,
     lock::Mutex,
     memory::per_process::PerProcess,
+    news::is_news,
     shared::info::{ConnectionInfo, Transport},
 };
 
@@ -19,6 +21,7 @@ static KNOWN: PerProcess<Mutex<BTreeMap<IpAddr, bool>>> = PerProcess::new(Mutex:
 pub(crate) fn note(info: &ConnectionInfo) {
     let Some(peer) = info.peer else { return };
     match &info.fallback_reason {
+        Some(reason) if !is_news((peer.ip(), reason.to_string())) => log!(debug, %peer, %reason, "tcp instead of ucx"),
         Some(reason) if is_loss(peer.ip(), reason) => log!(warn, %peer, %reason, "tcp instead of ucx"),
         Some(reason) => log!(info, %peer, %reason, "tcp instead of ucx"),
         None if matches!(info.transport, Transport::Ucx(_)) => _ = remember(peer.ip(), true),

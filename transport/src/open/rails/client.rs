@@ -19,6 +19,7 @@ use crate::{
     link::ucx::pairing::NoEndpoint,
     lock::Mutex,
     memory::per_process::PerProcess,
+    news::is_news,
     open::{
         endpoint::{close_endpoint, connect, last_call, unusable},
         setup::Cx,
@@ -62,6 +63,11 @@ fn before_channel_timeout(cx: &Cx<'_>) -> Option<Instant> {
     cx.core.last_frame.checked_add(timeout - timeout / 5)
 }
 
+/// Begins the wait for the probe that was just sent.
+fn begin_wait(cx: &Cx<'_>, prover: &Prover, shown_at: Instant) -> Silence {
+    Silence::in_attempt(shown_at, cx.core.config.handshake_timeouts(), prover.terms.supported_features, Instant::now())
+}
+
 enum State {
     Surveying(Surveying),
     /// It has sent its ports, and waits for the server's.
@@ -99,6 +105,8 @@ pub(in crate::open) struct Client {
     search: Option<(Arc<Survey>, Search)>,
     /// How many Responses it has sent.
     attempts: u8,
+    /// When it has sent the last one.
+    shown_at: Instant,
     /// After this, a failed attempt is followed only by one that has worked before, because streams wait for the connection.
     last_start: Instant,
     /// When to turn to TCP in any state.
@@ -118,6 +126,7 @@ impl Client {
             state: State::Surveying(Surveying::begin(cx)),
             search: None,
             attempts: 0,
+            shown_at: cx.io.now,
             last_start: cx.io.now + if stretches { left / 4 } else { left / 2 },
             last_call: last_call(cx).or_else(|| before_channel_timeout(cx)),
         }
@@ -251,6 +260,7 @@ impl Client {
         out.extend(self.transcript.seal_encoded(attempt.encode()));
 
         self.attempts += 1;
+        self.shown_at = Instant::now();
         self.state = State::Shown(ours);
     }
 
@@ -268,8 +278,7 @@ impl Client {
             Ok(ep) => {
                 let prover = Prover::new(ep, Terms::from(accept), self.attempts);
                 let result = prover.send(cx.io, Bytes::new());
-                let silence =
-                    Silence::new(cx.core.config.handshake_timeouts(), accept.supported_features, Instant::now());
+                let silence = begin_wait(cx, &prover, self.shown_at);
                 self.state = State::Proving { prover, sent: Bytes::new(), silence };
                 result.map_err(|error| self.on_error(&error))?;
             }
@@ -316,7 +325,7 @@ impl Client {
         prover.step = step;
         *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
         let result = prover.send(cx.io, sent.clone());
-        *silence = Silence::new(cx.core.config.handshake_timeouts(), prover.terms.supported_features, Instant::now());
+        *silence = begin_wait(cx, prover, self.shown_at);
         result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
     }
 
@@ -372,7 +381,9 @@ impl Client {
                 return self.poll(cx, out);
             }
             (Setback::NoWorker(end, reason), Some((_, search))) => {
-                log!(info, %reason, "an rdma path is passed over");
+                if is_news(reason.to_string()) {
+                    log!(info, %reason, "an rdma path is passed over");
+                }
                 search.note_no_worker(end, reason);
             }
             (Setback::Fault(fault), Some((_, search))) => {
