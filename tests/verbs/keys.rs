@@ -29,16 +29,16 @@ pub async fn run(name: &str) {
     let client = EchoClient::new(channel);
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
 
-    // The first round lets UCX's pools grow.
-    let mut commands = 0;
-    for _ in 0..2 {
+    // Pools that grow take commands too, also on other threads. A key would take one in every round.
+    let mut commands = Vec::new();
+    while !commands.contains(&0) {
+        assert!(commands.len() < 10, "each first send takes firmware commands: {commands:?}");
         let region = store::registered_region(1 << 20).await;
         let body = region.alloc(1 << 20).await.expect("it is empty").freeze();
         let before = Counts::of(std::process::id());
         client.echo(request("")).attachment(body).await.expect("a call");
-        commands = Counts::of(std::process::id()).since(&before).get("firmware_commands");
+        commands.push(Counts::of(std::process::id()).since(&before).get("firmware_commands"));
         // Its end would take commands during the next round.
         std::mem::forget(region);
     }
-    assert_eq!(commands, 0);
 }

@@ -67,10 +67,11 @@ fn fill_with_requests(client: &mut Node, to: &str) {
     client.ask(&format!("call {FILLING_CALLS} {FILLING_LEN}"), to);
 }
 
-/// Waits until a node posts no more sends. Ending too early only makes the test weaker.
+/// Waits until a node posts no more sends, although its dispatcher runs.
 fn await_standstill(node: &Node) {
     let mut last = 0;
     Wait::up_to(PATIENCE).every(Duration::from_millis(100)).blocking("the sends stop", || {
+        assert!(node.page("/health").ends_with("OK\n"));
         let sends = node.count("rdma_sends");
         std::mem::replace(&mut last, sends) == sends
     });
@@ -146,7 +147,6 @@ fn serve_crowd(scheme: &str, connections: usize) -> usize {
     crowd.process.pause();
     server.ask("release", "");
     await_standstill(&server);
-    assert!(server.page("/health").ends_with("OK\n"), "its dispatcher runs");
 
     crowd.process.resume();
     crowd.ask("finish", &to);
@@ -175,8 +175,10 @@ fn the_quota_stays_free() {
     silent.process.pause();
     silent.set_cable(Cable::Unplugged);
     server.process.resume();
+    // It stays so only until the server finds the peer silent.
     PATIENTLY.blocking("the quota is used up", || {
         server.ask("receiving", "").parse::<usize>().is_ok_and(|bytes| bytes > QUOTA / 2)
+            || server.page("/status").contains("kB of requests")
     });
 
     healthy.ask(&format!("call 2 {}", QUOTA - 4096), &to);

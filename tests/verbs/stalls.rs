@@ -14,7 +14,10 @@ use testkit::{
     child::{self, Peer},
     wait::{holds, until},
 };
-use ucrpc::{CallContext, Channel, ChannelBuilder, CompressType, Server, ServerBuilder, Status, Tls};
+use ucrpc::{
+    CallContext, Channel, ChannelBuilder, CompressType, Server, ServerBuilder, Status, Tls,
+    transport::{ConnectionConfig, ListenConfig},
+};
 
 use crate::store::{
     self, EchoRequest, EchoResponse, PATIENCE, RETURN,
@@ -99,13 +102,16 @@ async fn over_tls(kind: &str) -> (Server, EchoClient) {
     let tls = Tls::from_pem(&own.certificate, &own.key).and_then(|tls| tls.trust_pem(authority.pem()));
     let tls = tls.expect("valid certificates");
 
-    let server = serve(|server| server.concurrent(true).tls(tls.clone()));
+    // This deadline does not stretch during TLS, so a stall would leave a busy machine less than two seconds of it.
+    let patient = ConnectionConfig::default().connect_timeout(PATIENCE);
+    let listen = ListenConfig::default().connection(patient.clone());
+    let server = serve(|server| server.concurrent(true).transport(listen).tls(tls.clone()));
     let port = server.address().host_port().expect("a port").port;
     let channel = match kind {
         "names" => Channel::cluster(format!("dns://localhost:{port}")),
         _ => Channel::builder(format!("auto://localhost:{port}")),
     };
-    let client = connect(channel.tls(tls)).await;
+    let client = connect(channel.transport(patient).tls(tls)).await;
     (server, client)
 }
 
@@ -127,10 +133,11 @@ pub async fn run_with_stalled(kind: &str) {
         "pin" => client.echo(request(RETURN)).await.expect("a download"),
         _ => client.echo(request(vec![1; 2 << 20])).compress(CompressType::Snappy).await.expect("a compressed call"),
     };
-    has_stalled |= outlast_stall().await;
+    // A thread for which no call waits may not have run yet.
+    until("a thread of this kind starts", || has_stalled || STALLED_UNTIL.lock().expect("no panic").is_some()).await;
+    outlast_stall().await;
 
     client.echo(request("")).await.expect("a call after the stalls");
-    assert!(has_stalled, "no thread of the kind {kind} has started");
     assert_eq!(client.caller().stats().connects, connects, "a connection has ended");
 }
 

@@ -48,7 +48,9 @@ pub struct Node {
 impl Node {
     /// The process may lock so many MiB. Its card does not give up a lost peer during the test.
     pub fn start(locked_mib: u64) -> Self {
-        let environment = [("MEMLOCK_MIB", &*locked_mib.to_string()), ("CARD_RETRY_MS", "600000")];
+        // A warning of UCX must not pass for an answer.
+        let environment =
+            [("MEMLOCK_MIB", &*locked_mib.to_string()), ("CARD_RETRY_MS", "600000"), ("UCX_LOG_FILE", "stderr")];
         let mut process = Peer::start_with("silent", "node", &environment);
         Self { address: process.read_address(), process }
     }
@@ -135,10 +137,12 @@ impl State {
             ("call" | "held", &[calls, len]) => {
                 let payload = if command == "held" { "wait" } else { "" };
                 for (client, _) in remote.clients.iter().cycle().take(calls * remote.clients.len()) {
-                    let (client, at) = (client.clone(), fastrand::usize(..=QUOTA - len));
+                    let at = fastrand::usize(..=QUOTA - len);
                     let sent = self.pattern.slice(at..at + len);
+                    // This queues the request before the command is answered.
+                    let call = client.echo(request(payload)).attachment(sent.clone()).into_future();
                     remote.calls.spawn(async move {
-                        let response = client.echo(request(payload)).attachment(sent.clone()).await.expect("a call");
+                        let response = call.await.expect("a call");
                         assert!(*response.attachment() == sent, "wrong bytes");
                     });
                 }
