@@ -315,7 +315,7 @@ fi
 
 # Under emulation the guest's TSC is the host's. On a busy host the guest measures its frequency wrongly, and then its clock runs
 # several times too fast; so it is told, where the host's kernel says it.
-slow_clock() {
+emulation_options() {
     local mhz
     mhz=$(dmesg 2>/dev/null | sed -n 's/.*tsc: \(Detected\|Refined TSC clocksource calibration:\) \([0-9.]*\) MHz.*/\2/p' | tail -n 1)
     if [ -z "$mhz" ] && grep -qw tsc_known_freq /proc/cpuinfo; then
@@ -323,6 +323,8 @@ slow_clock() {
     fi
     # Nor can it check the timer's interrupt in time: "IO-APIC + timer doesn't work!"
     echo no_timer_check
+    # QEMU translates a program anew for each address that it is loaded at, which doubles the time of a short test.
+    echo norandmaps
     [ -z "$mhz" ] || echo "$mhz" | awk '{ printf "tsc_early_khz=%d", $1 * 1000 }'
 }
 
@@ -387,7 +389,7 @@ start_node() { # NODE ACCEL
     local q=(qemu-system-x86_64 -nodefaults -no-user-config -display none -no-reboot
         -name "rdma-vm-$n" -m "$mem" -smp "$cpus"
         -kernel "$image" -initrd "$initrd"
-        -append "console=ttyS0 quiet ${verbose:+loglevel=6} panic=-1 mitigations=off nokaslr tsc=reliable $([ "$2" != tcg ] || slow_clock | tr '\n' ' ') rcupdate.rcu_expedited=1 rdmavm.node=$n rdmavm.mtu=$mtu rdmavm.net=$net rdmavm.kernel=$cache/kernel"
+        -append "console=ttyS0 quiet ${verbose:+loglevel=6} panic=-1 mitigations=off nokaslr tsc=reliable $([ "$2" != tcg ] || emulation_options | tr '\n' ' ') rcupdate.rcu_expedited=1 rdmavm.node=$n rdmavm.mtu=$mtu rdmavm.net=$net rdmavm.kernel=$cache/kernel"
         "${link[@]}" -device virtio-serial-pci
         -chardev "file,id=out,path=$d.out" -device virtserialport,chardev=out,name=out
         -chardev "file,id=err,path=$d.err" -device virtserialport,chardev=err,name=err
@@ -397,7 +399,8 @@ start_node() { # NODE ACCEL
         -virtfs "local,path=$d,mount_tag=run,security_model=none"
         -chardev "file,id=con,path=$d.console" -serial chardev:con)
     [ -z "$share" ] || q+=(-virtfs "local,path=$share,mount_tag=share,security_model=none")
-    if [ "$2" = kvm ]; then q+=(-accel kvm -cpu host); else q+=(-accel 'tcg,thread=multi' -cpu max); fi
+    # With ERMS or FSRM, the guest copies and clears memory with instructions that QEMU emulates byte by byte.
+    if [ "$2" = kvm ]; then q+=(-accel kvm -cpu host); else q+=(-accel 'tcg,thread=multi' -cpu 'max,-erms,-fsrm'); fi
     cat "$d.cable.out" >/dev/null & pids+=($!)
     : >"$d.console"
     if [ -n "$verbose" ]; then tail -f "$d.console" >&2 & cats+=($!); pids+=($!); fi
