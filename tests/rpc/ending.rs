@@ -360,7 +360,7 @@ fn server_and_client_can_share_one_thread(bed: &Bed) {
     local.block_on(async {
         let server = Server::builder().service(EchoServer::new(service)).on(local.handle()).listen(bed.address());
         let server = server.start().unwrap();
-        let channel = Channel::builder(server.address()).on(local.handle()).connect().await.unwrap();
+        let channel = bed.channel(&server).on(local.handle()).connect().await.unwrap();
         let client = EchoClient::new(channel.clone());
         for i in 0..100 {
             assert_eq!(client.echo(request(bytes_of(i, i))).await.unwrap().payload, bytes_of(i, i));
@@ -386,7 +386,7 @@ fn a_small_call_is_sent_while_larger_ones_fill_the_queue(bed: &Bed) {
     let local = ucrpc::LocalDispatcher::new(DispatcherConfig::default()).unwrap();
     local.block_on(async {
         let narrow = ConnectionConfig::default().send_queue_bytes(64 << 10);
-        let channel = Channel::builder(server.address()).on(local.handle()).transport(narrow).connect().await.unwrap();
+        let channel = bed.channel(&server).on(local.handle()).transport(narrow).connect().await.unwrap();
         let client = EchoClient::new(channel);
         // Nobody polls these.
         let unpolled: Vec<_> = (0..4).map(|i| client.echo(request(bytes_of(i, 1 << 20))).into_future()).collect();
@@ -416,7 +416,7 @@ fn dispatchers_that_stop_leave_no_descriptors_open(bed: &Bed) {
         let (service, _) = Service::new(Way::Local);
         let server = Server::builder().service(EchoServer::new(service)).on(&serving).listen(bed.address());
         let server = server.start().unwrap();
-        let client = EchoClient::new(Channel::builder(server.address()).on(&calling).connect_lazy().unwrap());
+        let client = EchoClient::new(bed.channel(&server).on(&calling).connect_lazy().unwrap());
         client.echo(request(bytes_of(1, 1))).blocking().unwrap();
         let under_way = client.echo(sleeping(LONG)).into_future();
         eventually("it runs", || server.stats().running == 1);

@@ -43,7 +43,7 @@ use testkit::{
 use self::bed::{BACKENDS, Case, RunsOver};
 
 fn main() -> ExitCode {
-    child::main(trials, run, std::time::Duration::from_secs(150))
+    child::main(trials, run, std::time::Duration::from_secs(if testkit::scale::on_soft_roce() { 500 } else { 150 }))
 }
 
 fn trials() -> Vec<Trial> {

@@ -52,7 +52,7 @@ fn a_channel_reconnects_when_its_server_is_back(bed: &Bed) {
         server.start()
     };
     let server = start().unwrap();
-    let channel = Channel::builder(server.address()).on(&bed.client).reconnect(backoff()).connect_lazy().unwrap();
+    let channel = bed.channel(&server).reconnect(backoff()).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     for _ in 0..3 {
         client.echo(request(bytes_of(1, 1))).blocking().unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use testkit::{
     echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer},
+    scale::{for_device, scaled},
     wait::eventually,
 };
 use ucrpc::raw::client::{RawCaller, RetryOn, RetryPolicy};
@@ -359,7 +360,7 @@ fn no_message_is_missed_by_its_reader(bed: &Bed) {
     let open = client.echo(EchoRequest::default()).open_stream(StreamConfig::default());
     let (_, mut stream) = channel.block_on(open).unwrap();
     channel.block_on(async {
-        for round in 0..testkit::scale::scaled(1_000, 5_000) {
+        for round in 0..for_device(scaled(1_000, 5_000)) {
             for _ in 0..3 {
                 stream.send(Bytes::from_static(b"ping")).await.unwrap();
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use testkit::{
     calls::{check_failures, check_payloads, check_sizes},
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
-    scale::scaled,
+    scale::{for_device, scaled},
 };
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::call::Reply;
@@ -55,14 +55,15 @@ fn payloads_attachments_and_metadata_come_back(bed: &Bed) {
 
 fn concurrent_calls_get_their_own_answers(bed: &Bed) {
     everywhere(bed, |client, _| {
-        let calls: Vec<_> = (0..scaled(60, 200)).map(|i| client.echo(request(bytes_of(i, 64))).into_future()).collect();
+        let calls: Vec<_> =
+            (0..for_device(scaled(60, 200))).map(|i| client.echo(request(bytes_of(i, 64))).into_future()).collect();
         for (i, call) in calls.into_iter().enumerate() {
             assert_eq!(client.caller().block_on(call).unwrap().payload, bytes_of(i, 64));
         }
         std::thread::scope(|scope| {
             for thread in 0..4 {
                 scope.spawn(move || {
-                    for i in 0..scaled(15, 50) {
+                    for i in 0..for_device(scaled(15, 50)) {
                         let payload = bytes_of(thread * 1000 + i, 100);
                         assert_eq!(client.echo(request(payload.clone())).blocking().unwrap().payload, payload);
                     }

@@ -10,7 +10,12 @@ use testkit::{
     bed::with_long_deadlines,
     child::{self, Peer, parent_line},
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, UNTIL_OPEN, Way},
-    wait::Wait,
+    scale::{for_device, on_soft_roce},
+    wait::{Wait, holds},
+};
+use tracing_subscriber::{
+    filter::{LevelFilter, Targets},
+    prelude::*,
 };
 use ucrpc::{
     Bytes, Channel, Server,
@@ -29,6 +34,20 @@ pub fn patience() -> Duration {
     Duration::from_secs(if hosts_lane().is_some() { 600 } else { 120 })
 }
 
+fn patiently() -> Wait {
+    Wait::up_to(patience()).every(Duration::from_millis(50))
+}
+
+/// With fewer buffers than answers, the server's device must wait for the other client when that is paused.
+fn paused_clients_settings() -> &'static [(&'static str, &'static str)] {
+    if on_soft_roce() {
+        // It repeats all waiting packets after each RNR timeout. UCX's 1 ms would leave no CPU time for the healthy client.
+        &[("UCX_RC_VERBS_RX_QUEUE_LEN", "64"), ("UCX_RC_VERBS_RNR_TIMEOUT", "490ms")]
+    } else {
+        &[("UCX_IB_RX_QUEUE_LEN", "256")]
+    }
+}
+
 pub fn trials() -> Vec<Trial> {
     [PAUSE, KILL, CROWD].map(|case| child::trial(format!("any-device/{case}"), &[])).into()
 }
@@ -41,6 +60,10 @@ fn dispatcher() -> Dispatcher {
 
 fn connection() -> ConnectionConfig {
     let mut config = with_long_deadlines(ConnectionConfig::default());
+    if on_soft_roce() {
+        // UCX may take half of the first one to start.
+        config = config.connect_timeout(patience() / 2).prove_timeout(patience() / 5);
+    }
     // A pause lasts as long as the other calls take, which can be minutes under emulation.
     config.keepalive = Some(Keepalive { deadline: patience(), ..Keepalive::default() });
     config.pause_timeout(patience())
@@ -50,12 +73,15 @@ async fn connect(dispatcher: &Dispatcher, address: &str) -> EchoClient {
     let channel = Channel::builder(address).on(dispatcher).transport(connection()).timeout(patience());
     let channel = channel.connect().await.expect("a connection");
     channel.connected().await.expect("a connection");
-    EchoClient::new(channel)
+
+    let client = EchoClient::new(channel);
+    lane(&client);
+    client
 }
 
 /// UCX's transport, such as `rc_mlx5`. It panics if the client has fallen back to TCP.
 fn lane(client: &EchoClient) -> String {
-    let info = client.caller().connection_infos().pop().expect("a connection");
+    let info = client.caller().connection_infos().pop().expect("the connection is still open");
     match info.transport {
         Transport::Ucx(lanes) => lanes.split('/').next().expect("a lane").to_owned(),
         other => panic!("the connection uses {other}: {:?}", info.fallback_reason),
@@ -107,20 +133,26 @@ impl Bed {
     }
 
     /// Returns when all its calls wait in their handlers.
-    async fn start_other_client(&self, connections: u64, calls_on_each: u64) -> Peer {
-        // With fewer buffers than answers, the server's card must wait for it when it is paused.
-        let other = Peer::start_with("any-device", "client", &[("UCX_IB_RX_QUEUE_LEN", "256")]);
+    async fn start_other_client(&self, connections: u64, calls_on_each: u64, settings: &[(&str, &str)]) -> Peer {
+        let mut other = Peer::start_with("any-device", "client", settings);
         other.write_line(&format!("{}\n{connections}\n{calls_on_each}", self.server.address()));
 
-        let have_arrived = || Seen::get(&self.seen.started) == connections * calls_on_each;
-        Wait::up_to(patience()).until("all calls arrive", have_arrived).await;
+        let have_arrived = || {
+            assert!(!other.has_ended(), "the other client has failed");
+            let started = Seen::get(&self.seen.started);
+            holds(started == connections * calls_on_each, || started)
+        };
+        patiently().until("all calls arrive", have_arrived).await;
         other
     }
 
     async fn answer_other_client(&self) {
         self.seen.gate.send_replace(true);
-        let have_ended = || Seen::get(&self.seen.ended) == Seen::get(&self.seen.started);
-        Wait::up_to(patience()).until("all handlers end", have_ended).await;
+        let have_ended = || {
+            assert_eq!(Seen::get(&self.seen.dropped), 0, "the other client has lost calls");
+            Seen::get(&self.seen.ended) == Seen::get(&self.seen.started)
+        };
+        patiently().until("all handlers end", have_ended).await;
     }
 
     async fn check_old_and_new_connection(&self) {
@@ -132,7 +164,7 @@ impl Bed {
     }
 
     async fn pause_other_client(&self) -> Peer {
-        let other = self.start_other_client(8, 64).await;
+        let other = self.start_other_client(8, for_device(64), paused_clients_settings()).await;
         other.pause();
         self.answer_other_client().await;
         self.check_old_and_new_connection().await;
@@ -149,7 +181,7 @@ async fn pause(bed: Bed) {
 async fn kill(bed: Bed) {
     // It dies while the server's card has sends for it.
     drop(bed.pause_other_client().await);
-    Wait::up_to(patience()).until("its connections end", || bed.server.connection_infos().len() == 1).await;
+    patiently().until("its connections end", || bed.server.connection_infos().len() == 1).await;
     bed.check_old_and_new_connection().await;
 }
 
@@ -157,7 +189,7 @@ async fn crowd(bed: Bed) {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).expect("the hard limit is allowed");
 
-    let mut other = bed.start_other_client(200, 2).await;
+    let mut other = bed.start_other_client(for_device(200), 2, &[("UCX_IB_RX_QUEUE_LEN", "256")]).await;
     bed.answer_other_client().await;
     bed.check_old_and_new_connection().await;
     assert!(other.wait().success());
@@ -173,6 +205,10 @@ fn describe(bed: &Bed) {
 }
 
 pub async fn run(case: &str) {
+    // The report of a failure then says why a connection has ended.
+    let ends = Targets::new().with_target("ucrpc_transport::driver::close", LevelFilter::INFO);
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).finish().with(ends).init();
+
     match case {
         PAUSE => pause(Bed::start().await).await,
         KILL => kill(Bed::start().await).await,

@@ -16,6 +16,17 @@ use crate::{need::VERBS_UCX, shell::command, workspace::root};
 /// The exit code with which `cargo xtask test` says the same.
 const NOT_RUN: u8 = 2;
 
+/// Each case starts UCX anew, and an emulated guest needs seconds to fill its usual queues.
+const ON_SOFT_ROCE: [(&str, &str); 4] = [
+    ("UCRPC_TEST_SOFT_ROCE", "1"),
+    ("UCX_IB_RX_QUEUE_LEN", "256"),
+    ("UCX_IB_RX_BUFS_GROW", "96"),
+    ("UCX_IB_TX_BUFS_GROW", "96"),
+];
+
+const SCALED_DOWN: &str = "scaled down for Soft-RoCE: short receive queues, a long RNR timeout for the paused client, and a fifth \
+                           of the connections or rounds in the largest cases";
+
 /// Arguments of `cargo xtask rdma-report`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -37,6 +48,9 @@ fn cargo_test(program: &str, port: &Port) -> Command {
     let mut cargo = command("cargo");
     cargo.current_dir(root()).args(["test", "--workspace", "--test", program, "--"]);
     cargo.env("UCX_NET_DEVICES", &port.name).env("RUST_BACKTRACE", "0").envs(crate::verbs::variables());
+    if port.is_soft_roce() {
+        cargo.envs(ON_SOFT_ROCE.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
+    }
     cargo
 }
 
@@ -57,6 +71,7 @@ fn run_suites(port: &Port, lane: &str, filter: Option<&str>) -> Result<Vec<Outco
 fn test(port: &Port, filter: Option<&str>) -> Result<(Vec<String>, bool), String> {
     let redactor = Redactor::new(&host::names());
     let mut report = host::facts(port);
+    report.extend(port.is_soft_roce().then(|| SCALED_DOWN.to_owned()));
 
     let first = Outcome::of("a first connection", cargo_test("verbs", port).env("UCRPC_CHILD", "any-device/describe"))?;
     report.extend(["ucx", "lane"].map(|name| format!("{name}: {}", first.value(name).unwrap_or("none"))));

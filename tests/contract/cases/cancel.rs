@@ -210,7 +210,7 @@ fn drop_connection_with_data_in_flight(bed: &Bed) {
             }
         }
     };
-    for round in 0..scaled(10, 40) {
+    for round in 0..testkit::scale::for_device(scaled(10, 40)) {
         let (client, mut server) = bed.pair_on(&mut listener, &config);
         fill(&client, &mut rng);
         fill(&server, &mut rng);

@@ -8,6 +8,7 @@ use testkit::{
     backends::{has_counters, hosts_lane, on_card},
     bed::comes_to_rest,
     counters::device_counter,
+    scale::for_device,
     wait::{eventually, holds},
 };
 use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
@@ -36,7 +37,7 @@ fn many_at_once(bed: &Bed) {
     raise_descriptor_limit();
     // In an emulated guest, a thousand queue pairs do not all get processor time within 2 s, and Soft-RoCE waits no
     // longer for an answer.
-    let count = number("UCRPC_CONNECTIONS", if bed.backend.is_verbs() { 200 } else { scaled(200, 1000) });
+    let count = number("UCRPC_CONNECTIONS", if bed.backend.is_verbs() { for_device(200) } else { scaled(200, 1000) });
     let config = ConnectionConfig::default().connect_timeout(Duration::from_secs(60));
     let config = patient_over_verbs(bed, config);
     // Open one connection first. What UCX and the pools allocate once is not a leak.
@@ -48,8 +49,9 @@ fn many_at_once(bed: &Bed) {
     // Fifty handshakes at a time are enough. The listener's queues have their own tests.
     let mut pairs = Vec::new();
     while pairs.len() < count as usize {
-        let dialled: Vec<_> =
-            (0..50).map(|_| bed.client.connect(listener.local_address(), config.clone()).into_connection()).collect();
+        let dialled: Vec<_> = (0..count.min(50))
+            .map(|_| bed.client.connect(listener.local_address(), config.clone()).into_connection())
+            .collect();
         let mut waiting: Vec<_> = dialled.iter().map(|_| listener.blocking_accept().unwrap()).collect();
         for client in dialled {
             block_on(client.opened()).unwrap();
@@ -171,7 +173,7 @@ fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listen
 
 /// Connects, uses the connection, and closes it, again and again. Nothing may accumulate.
 fn cycles(bed: &Bed) {
-    let usual = if bed.backend.is_ucx() { scaled(100, 400) } else { scaled(400, 2000) };
+    let usual = if bed.backend.is_ucx() { for_device(scaled(100, 400)) } else { scaled(400, 2000) };
     let body = random_bytes(1, 50_000);
     run_cycles(bed, number("UCRPC_CYCLES", usual), |listener, i| {
         let (client, mut server) = bed.pair_on(listener, &ConnectionConfig::default());
@@ -190,7 +192,7 @@ fn cycles(bed: &Bed) {
 
 /// The same, but the connections are aborted.
 fn aborted_cycles(bed: &Bed) {
-    run_cycles(bed, number("UCRPC_CYCLES", scaled(60, 200)), |listener, i| {
+    run_cycles(bed, number("UCRPC_CYCLES", for_device(scaled(60, 200))), |listener, i| {
         let (client, server) = bed.pair_on(listener, &ConnectionConfig::default());
         for number in 0..5 {
             client.try_send(numbered(0, number, 8, 40_000)).unwrap();

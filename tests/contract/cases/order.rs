@@ -102,7 +102,7 @@ fn senders_on_short_queues(bed: &Bed) {
 
 fn order_of_mixed_sizes(bed: &Bed) {
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
-    let count = scaled(300, 1500);
+    let count = testkit::scale::for_device(scaled(300, 1500));
     let sender = client.sender();
     let sending = thread::spawn(move || {
         for i in 0..count {

@@ -86,6 +86,10 @@ impl Peer {
         self.process.id()
     }
 
+    pub fn has_ended(&mut self) -> bool {
+        self.process.try_wait().expect("the process exists").is_some()
+    }
+
     /// Closes the input of the process, and waits for its end.
     pub fn wait(&mut self) -> ExitStatus {
         self.process.wait().expect("the process exists")

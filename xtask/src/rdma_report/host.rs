@@ -61,6 +61,11 @@ impl Port {
         read(self.folder.join(file))
     }
 
+    /// Only that driver names its network device in this file.
+    pub(super) fn is_soft_roce(&self) -> bool {
+        self.device.join("parent").exists()
+    }
+
     fn gigabits(&self) -> u32 {
         self.read("rate").split([' ', '.']).next().and_then(|number| number.parse().ok()).unwrap_or(0)
     }
