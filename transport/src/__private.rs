@@ -18,6 +18,7 @@ pub use crate::driver::overdue::OVERDUE;
 pub use crate::driver::tokio::WakeBatch;
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;
+pub use crate::memory::adopted::wait_for_registrations;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::proto::direct::check_record;

@@ -1,9 +1,9 @@
 //! Memory that torch has pinned for a device, and that is also registered for RDMA. Each of its slots takes one batch.
 
-use std::sync::Mutex;
+use std::{sync::Mutex, time::Duration};
 
 use pyo3::prelude::*;
-use ucrpc::{MemoryRegion, RegionBuf};
+use ucrpc::{MemoryRegion, RegionBuf, transport::__private::wait_for_registrations};
 
 use super::export::Writable;
 use crate::{
@@ -15,6 +15,9 @@ use crate::{
     unread::Unread,
 };
 
+/// New slots wait this long for their registration, which may be queued behind that of a much larger region.
+const MAX_REGISTRATION: Duration = Duration::from_secs(1);
+
 /// A slot is free again when its transfer has ended and its batch is dropped, whatever has become of the call.
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Slots {
@@ -23,10 +26,13 @@ pub(crate) struct Slots {
 
 #[pymethods]
 impl Slots {
-    /// Python may write to this memory only in a [`Slot`] that it has.
+    /// Python may write to this memory only in a [`Slot`] that it has. This blocks while the memory is registered, because the
+    /// first batches would otherwise be copied in small fragments.
     #[new]
     fn new(memory: &Bound<'_, PyAny>) -> PyResult<Self> {
-        Ok(Self { region: MemoryRegion::from_owner(Writable::new(memory)?) })
+        let region = MemoryRegion::from_owner(Writable::new(memory)?);
+        memory.py().detach(|| wait_for_registrations(MAX_REGISTRATION));
+        Ok(Self { region })
     }
 
     #[getter]

@@ -5,7 +5,7 @@
 
 use std::{
     ptr::NonNull,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, mpsc},
     time::{Duration, Instant},
 };
 
@@ -70,6 +70,13 @@ impl Drop for Adopted {
         let attempts = std::mem::take(&mut adoption.lock().attempts);
         if *has_exited { std::mem::forget(attempts) } else { drop(attempts) }
     }
+}
+
+/// Blocks until the registrations that have been started have succeeded or failed, but for at most `limit`.
+pub fn wait_for_registrations(limit: Duration) {
+    let (done, is_done) = mpsc::channel();
+    reclaim::submit(move || _ = done.send(()));
+    _ = is_done.recv_timeout(limit);
 }
 
 /// The registrar with which the process began to use RDMA.
