@@ -204,6 +204,20 @@ def test_a_send_sees_what_its_stream_has_queued(served):
     assert [it.unique().item() - first for it in stream] == [0, 1, 2]
 
 
+def test_a_send_does_not_wait_for_later_work(size, monkeypatch):
+    is_queued = threading.Event()
+    enter = _copiers._enter
+    monkeypatch.setattr(_copiers, "_enter", lambda device: is_queued.wait(PATIENCE) and enter(device))
+
+    with serving("tcp", "workers") as (engine, _, remote):
+        engine.state = {"w": torch.zeros(N)}
+        future = ucrpc.future(remote.load, {"w": fill_late(full(1), value := next(fresh))})
+        with long_kernel():
+            is_queued.set()
+            future.result()
+    assert holds(engine.state["w"], value)
+
+
 def test_a_receive_waits_for_all_readers_and_is_there_for_all_streams(served):
     engine, channel, remote = served
     own = full(5)
@@ -232,9 +246,10 @@ def test_raw_calls_and_freeze_take_tensors():
 
     own = full(0)
     with ucrpc.Server(listen_address("tcp"), service) as server:
-        reply = ucrpc.Channel(server.address).call("test.Raw/double", send={"x": own.fill_(2)}, into={"x": own})
+        reply = connected(server.address).call("test.Raw/double", send={"x": own.fill_(2)}, into={"x": own})
         assert reply.arrays["x"] is reply.views["x"] is own and holds(own, 4)
-        reply = asyncio.run(ucrpc.AsyncChannel(server.address).call("test.Raw/double", send={"x": own}))
+        channel = ucrpc.AsyncChannel(server.address, timeout=PATIENCE)
+        reply = asyncio.run(channel.call("test.Raw/double", send={"x": own}))
         assert holds(reply.arrays["x"], 8)
     assert (ucrpc.freeze({"x": fill_late(own, 9)})["x"] == 9).all()
 
@@ -263,17 +278,35 @@ def test_other_tasks_may_change_what_was_returned_or_yielded(size):
     asyncio.run(main())
 
 
-def test_a_result_is_read_inside_the_interceptors(size):
-    engine = Engine()
-
+def overwriting(tensor):
     @contextlib.contextmanager
     def overwrite(method, cx):
         yield
         with torch.Stream(FIRST):
-            engine.state["w"].fill_(-1).cpu()
+            tensor.fill_(-1).cpu()
 
+    return overwrite
+
+
+def test_a_result_is_read_inside_the_interceptors(size):
+    engine = Engine()
+    overwrite = overwriting(engine.state["w"])
     with ucrpc.Server(listen_address("tcp"), ucrpc.Service.of(engine, NAME), interceptors=[overwrite]) as server:
         assert holds(ucrpc.Channel(server.address, timeout=PATIENCE).proxy(Engine, NAME).weights()["w"], 5)
+
+
+def test_what_a_handler_adds_is_read_inside_the_interceptors(size):
+    service = ucrpc.Service("test.Adding", typed=True)
+    tensor = full(5)
+    added = torch.zeros(N)
+
+    @service.method
+    def add() -> None:
+        ucrpc.context().send({"added": tensor})
+
+    with ucrpc.Server(listen_address("tcp"), service, interceptors=[overwriting(tensor)]) as server:
+        connected(server.address).bind(add, into={"added": added})()
+    assert holds(added, 5)
 
 
 def test_what_cannot_travel_writes_nothing(size):
@@ -416,7 +449,12 @@ def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
     monkeypatch.setattr(_pinned, "_pools", [pool := _pinned._Pool()])
     leases = []
     take = pool.take
-    monkeypatch.setattr(pool, "take", lambda connection: leases.append(take(connection)) or leases[-1])
+
+    def take_and_note(connection):
+        leases.append(block := take(connection))
+        return block
+
+    monkeypatch.setattr(pool, "take", take_and_note)
     service = ucrpc.Service("test.Pages", typed=True)
 
     @service.method(into=lambda: {"x": torch.empty(N, device=FIRST)})

@@ -119,9 +119,9 @@ class Context(Received):
             _arrays.check_frame(result, bad_response)
             self.send(result)
 
-    def _has_devices(self) -> bool:
+    def _on_devices(self) -> list[_device.OnDevice]:
         _, sent = self._response or ({}, {})
-        return bool(_device.among([*sent.values(), *(self._result or {}).values()]))
+        return _device.among([*sent.values(), *(self._result or {}).values()])
 
     def _to_host(self, is_async: bool) -> Steps[None]:
         """Like `_copy_result`, and leaves no tensor of the response on a device."""

@@ -150,7 +150,7 @@ class Handler:
                 items.close()
 
     async def _to_host(self, cx: Context, runner: Runner) -> None:
-        if cx._has_devices():
+        if cx._on_devices():
             await runner.transfer(cx._to_host(self.is_async))
 
     async def _item_to_host(self, parts: list[Any], cx: Context, runner: Runner) -> list[Any]:

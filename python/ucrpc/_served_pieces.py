@@ -89,7 +89,7 @@ class Pieces:
             cx._copy_result()
             if is_detached:
                 # A copy on a device is only queued so far.
-                await _wait_for_writers(result.values(), cx, runner)
+                await _wait_for_writers(cx._on_devices(), cx, runner)
                 return
         await self._send(message, cx, runner)
 

@@ -27,7 +27,8 @@ _LOOK_AGAIN = 0.01
 def wait_for_writers(sources: Iterable[object], check: Check) -> Steps[None]:
     """Waits for what the streams have queued on which the program has passed these tensors."""
     streams = {it.stream for it in _device.among(sources)}
-    yield from _wait([_copiers.start_waiting(it.device, it.synchronize) for it in streams], check)
+    # Waiting for a stream itself would include later work, such as a collective that the peer joins after this call.
+    yield from _wait([_copiers.start_waiting(it.device, it.record_event().synchronize) for it in streams], check)
 
 
 def wait_for_readers(targets: Iterable[object], check: Check) -> Steps[None]:
