@@ -313,7 +313,7 @@ def test_what_cannot_travel_writes_nothing(size):
     with serving("tcp", "workers") as (engine, channel, remote):
         for wrong, error, text in [
             (full(1)[1:], ucrpc.InvalidArgument, "shape"),
-            (full(1).requires_grad_(), TypeError, "detach"),
+            (full(1).requires_grad_(), TypeError, "'state.w'.*detach"),
             (full(1).view(torch.complex64).conj(), TypeError, "resolve_conj"),
             (full(1).view(torch.bits8), TypeError, "as uint8"),
         ]:

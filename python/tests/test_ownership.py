@@ -165,7 +165,7 @@ def test_the_manuals_engine_keeps_serving_after_a_load_that_does_not_fit(kind: s
         remote.load(1, model(1))
         with pytest.raises(ucrpc.InvalidArgument, match="int64"):
             remote.load(2, model(2, "int64"))
-        with pytest.raises(ucrpc.InvalidArgument, match="no place for 1 of the arrays in 'state'"):
+        with pytest.raises(ucrpc.InvalidArgument, match="no place for 1 of the arrays in 'state', such as 'bias'"):
             remote.load(3, model(3) | {"bias": np.ones(1)})
         with pytest.raises(ucrpc.InvalidArgument, match="'state' does not fit its annotation"):
             remote.load(3, model(3) | {"_extra_state": None})  # type: ignore[arg-type]

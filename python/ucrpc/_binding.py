@@ -18,7 +18,7 @@ from ._pieces import SUFFIX, Incoming, Outgoing
 from ._received import Parts, Reply, receive_response, unpack_response
 from ._service import Method, public_methods
 from ._steps import Steps
-from ._targets import to_targets
+from ._targets import by_path, to_targets
 
 _UNKNOWN = Signature(lambda **arguments: None)
 
@@ -35,6 +35,15 @@ def _needs_pieces(arrays: dict[str, Array]) -> bool:
     if size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(arrays) > _MAX_WHOLE_ARRAYS:
         return True
     return size > _MAX_WHOLE_BYTES and not all(map(_arrays.is_native, arrays.values()))
+
+
+def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
+    """If the error is about a tensor, this adds its path, which the encoder does not know."""
+    try:
+        _arrays.to_arrays({path: it for path, it in by_path(arguments) if hasattr(it, "__dlpack__")})
+    except Exception as named:
+        if str(named).endswith(str(error)):
+            error.args = named.args
 
 
 class Binding:
@@ -80,8 +89,9 @@ class Binding:
 
         try:
             return self._signature.encode_arguments(arguments)
-        except TypeError:
+        except TypeError as error:
             if self._signature is not _UNKNOWN:
+                _name_tensor(error, arguments)
                 raise
             # A name does not say whether its service is typed, and only a typed one can expect these values.
             return _audit.encode_by_name(arguments)

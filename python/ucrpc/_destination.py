@@ -1,7 +1,7 @@
 """The `into` of a method, which lets a server receive into its own arrays."""
 
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias
 
 from . import _json, _native, _staging, _steps
@@ -13,7 +13,7 @@ from ._ownership import Owner
 from ._pieces import Incoming
 from ._runners import Runner
 from ._steps import Steps
-from ._targets import to_targets
+from ._targets import by_path, to_targets
 
 Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
 
@@ -60,7 +60,7 @@ class Destination:
         if not isinstance(chosen, Mapping):
             raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
 
-        targets = to_targets(dict(_by_path(chosen, "")))
+        targets = to_targets(dict(by_path(chosen)))
         try:
             request.place(targets, "request")
         except ValueError as error:
@@ -98,7 +98,8 @@ class Destination:
         parsed = _json.parse(request.message)
         for name, arrays in references.items():
             if others := arrays - placed.keys():
-                raise InvalidArgument(f"the server's into has no place for {len(others)} of the arrays in {name!r}")
+                text = f"the server's into has no place for {len(others)} of the arrays in {name!r}"
+                raise InvalidArgument(text + _example(parsed[name], others))
             [plain] = _json.resolve([parsed[name]], placed, self._signature.max_repeated)
             self._signature.check_form(name, plain)
 
@@ -107,9 +108,9 @@ async def _at_once(steps: Steps[Any]) -> Any:
     return _steps.run(steps)
 
 
-def _by_path(container: Any, prefix: str) -> Iterator[tuple[str, Any]]:
-    for key, member in container.items() if isinstance(container, Mapping) else enumerate(container):
-        if isinstance(member, Mapping | list | tuple):
-            yield from _by_path(member, f"{prefix}{key}.")
-        else:
-            yield f"{prefix}{key}", member
+def _example(argument: Any, names: set[str]) -> str:
+    """Names a key with one of these arrays. Their own names on the wire would tell the reader nothing."""
+    for key, member in argument.items() if isinstance(argument, dict) else ():
+        if _json.names_in(member) & names:
+            return f", such as {key!r:.200}"
+    return ""

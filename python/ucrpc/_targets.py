@@ -1,11 +1,20 @@
 """The arrays of `into`, and how they match those of a message."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from typing import Any
 
 from . import _arrays, _dtypes, _json
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._layout import Form
+
+
+def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for key, member in container.items() if isinstance(container, Mapping) else enumerate(container):
+        if isinstance(member, Mapping | list | tuple):
+            yield from by_path(member, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}", member
 
 
 def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:

@@ -208,7 +208,7 @@ impl Replies {
         };
         if is_late {
             stream.reset();
-            return Err(Status::new(Code::ERPCTIMEDOUT, "the stream did not end before the deadline"));
+            return Err(Status::new(Code::ERPCTIMEDOUT, "the call did not end before its deadline"));
         }
         Ok(())
     }
