@@ -1,6 +1,6 @@
 //! Calls that pass each other, and direct reads, together with cancellations, kills and regions that come and go.
 //!
-//! Before UCX 1.18, the same cases test UCX's rendezvous. The card fails a case that uses a dead key.
+//! Before UCX 1.19, the same cases test UCX's rendezvous. The card fails a case that uses a dead key.
 
 mod server;
 

@@ -84,5 +84,5 @@ pub fn ucx_version() -> (u32, u32, u32) {
 
 /// Returns true if bodies of 16 to 128 KiB need no rendezvous of UCX.
 pub fn reads_directly() -> bool {
-    ucx_version() >= (1, 18, 0)
+    ucx_version() >= (1, 19, 0)
 }

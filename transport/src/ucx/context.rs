@@ -100,8 +100,8 @@ impl Scope {
             let ports = if self.ports().is_empty() { usable } else { self.ports().len() as u64 };
             queues.divide(written, capacity.send_queues(root, usable, ports, queues.rc_buffers()), has_mlx5);
 
-            // A direct read takes one port, whereas a rendezvous spreads over two. It is tested from this version on.
-            if ports == 1 && ucx.at_least(1, 18) {
+            // A direct read takes one port, whereas a rendezvous spreads over two. UCX 1.18 emulates its gets with messages.
+            if ports == 1 && ucx.at_least(1, 19) {
                 queues.allow_direct_reads(written, tls);
             }
         }
