@@ -81,10 +81,13 @@ impl Dialler {
 
     /// Returns a channel whose server has answered through the tunnel, on the fastest transport.
     pub(super) async fn open_tunnel(&self) -> Result<ucrpc_rpc::Channel, Status> {
-        let is_final = Arc::new(AtomicBool::new(false));
+        // A stuck server accepts no connection. Calls would wait for one until the connect timeout, but only briefly for a new probe.
+        let config = self.options.for_client();
+        let is_final = config.has_given_up.clone();
+
         let supply = self.supply().await?;
         let builder = expect_streams(self.builder(supply.clone(), is_final.clone()));
-        let channel = self.greet(tunnel_channel(builder, self.options.for_client())).await?;
+        let channel = self.greet(tunnel_channel(builder, config)).await?;
         announce(&channel);
         supply.inspect(|supply| supply.allow_more());
         for connection in channel.connection_infos() {
@@ -94,7 +97,7 @@ impl Dialler {
         // `UCRPC_TRANSPORT=tcp` omits the handshake. On a second connection, a call could then be the first thing that an old server
         // sees, and nobody would know that it has not run.
         let is_plain = channel.health().iter().any(|server| matches!(server.address, Address::Tcp(_)));
-        is_final.store(is_plain, Ordering::Relaxed);
+        is_final.fetch_or(is_plain, Ordering::Relaxed);
         Ok(channel)
     }
 

@@ -1,5 +1,6 @@
 //! What the options mean for the tunnel.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
@@ -61,6 +62,7 @@ impl Options {
             connection_window: self.connection_window.unwrap_or(connection_window).max(least),
             unread: self.max_unread.map(UnreadLimit::new),
             pings: self.ping_interval.map(|interval| Pings { interval: interval.min(LONGEST), timeout, while_idle }),
+            has_given_up: Arc::default(),
             runtime: Handle::current(),
         }
     }

@@ -1,6 +1,6 @@
 //! What a program of tonic has set for HTTP/2.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -18,6 +18,8 @@ pub struct TunnelConfig {
     pub unread: Option<UnreadLimit>,
     /// How this side tests the peer's runtime.
     pub pings: Option<Pings>,
+    /// It is set before those pings end a connection.
+    pub has_given_up: Arc<AtomicBool>,
     /// The application's runtime, which sends and answers pings.
     pub runtime: Handle,
 }

@@ -54,7 +54,12 @@ impl Keepalive {
     }
 
     /// Pings until the connection ends, and aborts it if an answer is missing.
-    pub(super) async fn run(self: Arc<Self>, pings: Pings, is_wanted: impl Fn() -> bool) {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        pings: Pings,
+        has_given_up: Arc<AtomicBool>,
+        is_wanted: impl Fn() -> bool,
+    ) {
         let sender = &self.outlet.sender;
         let interval = pings.interval.max(Duration::from_millis(1));
         for number in 1.. {
@@ -63,6 +68,7 @@ impl Keepalive {
             }
             if is_wanted() && !self.ping(number, pings.timeout).await {
                 self.has_expired.store(sender.is_open(), SeqCst);
+                has_given_up.store(true, SeqCst);
                 return sender.abort();
             }
         }

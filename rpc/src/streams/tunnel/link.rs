@@ -47,7 +47,7 @@ pub(super) struct Windows {
 
 /// The window that has room for `data` bytes of gRPC, however short its messages are.
 fn wide(data: u64) -> u64 {
-    if data > MIN_WINDOW { data + data / SHORTEST } else { MIN_WINDOW }
+    (data + data / SHORTEST).max(MIN_WINDOW)
 }
 
 /// What a connection of tonic's tunnel has beyond an ordinary one.
@@ -148,7 +148,7 @@ impl Link {
         let this = Arc::downgrade(self);
         let is_understood = move || this.upgrade().is_some_and(|this| this.windows().is_some());
         let is_wanted = move || is_understood() && (pings.while_idle || has_calls());
-        self.config.runtime.spawn(self.keepalive.clone().run(pings, is_wanted));
+        self.config.runtime.spawn(self.keepalive.clone().run(pings, self.config.has_given_up.clone(), is_wanted));
     }
 
     /// The reason for the connection's end, if the keepalive has ended it.
@@ -218,7 +218,7 @@ impl Link {
     /// Tells the peer how much room there is, if that is news.
     fn review(self: &Arc<Self>) {
         let mut ledger = self.ledger.lock();
-        let is_narrow = u64::from(self.config.stream_window) > MIN_WINDOW && !self.is_within_window();
+        let is_narrow = wide(self.config.stream_window.into()) > MIN_WINDOW && !self.is_within_window();
         if std::mem::replace(&mut ledger.is_narrow, is_narrow) != is_narrow {
             self.outlet.send(Control::Wide, (!is_narrow).into());
         }

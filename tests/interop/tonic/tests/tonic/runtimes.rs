@@ -1,4 +1,4 @@
-//! Runtimes that are stuck, have no timers, or have a paused clock. Each case must pass with tonic itself, too.
+//! Runtimes that are stuck, have no timers, or have a paused clock. A case with a `Build` must pass with tonic itself, too.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use tonic::Code;
+use tonic::{Code, service::Routes, tunnel::Tunnel};
 
 use crate::bed::Build;
-use crate::puppet::{ask, code, open, pipe, single};
+use crate::puppet::{Client, ask, code, open, pipe, service, single};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_millis(1500);
@@ -34,7 +34,8 @@ async fn block(runtime: &Handle) -> mpsc::Sender<()> {
 pub async fn a_keepalive_gives_a_stuck_server_up(build: Build) {
     let runtime = start(Builder::new_current_thread().enable_all());
     let server = runtime.spawn(async move { serve!(build) }).await.unwrap();
-    let busy = connect!(build, server.address, .http2_keep_alive_interval(INTERVAL).keep_alive_timeout(TIMEOUT));
+    let busy = connect!(build, server.address, .http2_keep_alive_interval(INTERVAL).keep_alive_timeout(TIMEOUT)
+        .connect_timeout(crate::PATIENCE * 2));
     let patient = connect!(build, server.address);
     let (_sender, replies) = pipe();
     let (mut replies, _) = open(&busy, single(), replies).await;
@@ -44,6 +45,8 @@ pub async fn a_keepalive_gives_a_stuck_server_up(build: Build) {
     let given_up = async {
         assert_eq!(code(ask(&busy, "").await), Code::Unavailable);
         assert!(replies.message().await.is_err());
+        // The next call does not wait for the connect timeout.
+        assert!(ask(&busy, "").await.is_err());
         drop(guard);
     };
     tokio::join!(ask(&patient, ""), given_up).0.unwrap();
@@ -65,6 +68,26 @@ pub async fn a_keepalive_gives_a_stuck_client_up(build: Build) {
     sender.closed().await;
 }
 
+/// Like release 0.1.3, a server or channel of ucrpc that the program builds itself answers only the transport's pings.
+pub async fn a_keepalive_spares_a_peer_that_has_not_agreed_to_it() {
+    let builder = ucrpc_rpc::Server::builder().service(Tunnel::new(Routes::new(service())));
+    let own_server = builder.listen("auto://127.0.0.1:0").start().unwrap();
+    let endpoint = crate::mixing::endpoint(own_server.address().to_string().trim_start_matches("auto://"));
+    let pinging = endpoint.http2_keep_alive_interval(INTERVAL).keep_alive_timeout(TIMEOUT).connect_lazy();
+    // That server has no gRPC, so this call may fail if the tunnel is slow to open.
+    _ = ask(&Client::new(pinging.clone()), "").await;
+
+    let server = serve!(Build::New, .http2_keepalive_interval(Some(INTERVAL)).http2_keepalive_timeout(Some(TIMEOUT)));
+    let own_channel = ucrpc_rpc::Channel::connect(format!("auto://{}", server.address)).await.unwrap();
+
+    let stays_open = async |channel| {
+        let client = crate::bed::checked(Build::New, channel).await;
+        let (mut replies, _) = open(&client, single(), stream::pending().boxed()).await;
+        assert!(tokio::time::timeout(TIMEOUT + 3 * INTERVAL, replies.message()).await.is_err());
+    };
+    tokio::join!(stays_open(pinging), stays_open(own_channel.into()));
+}
+
 pub async fn a_runtime_needs_no_timers(build: Build) {
     let runtime = start(Builder::new_current_thread().enable_io());
     let mut server = runtime.spawn(async move { serve!(build) }).await.unwrap();
@@ -83,7 +106,7 @@ pub async fn a_paused_clock_means_grpc(build: Build) {
         let channel = crate::mixing::endpoint(server.address).connect().await.unwrap();
         assert!(channel.transport().to_string().contains("paused"));
 
-        for client in [before, crate::puppet::Client::new(channel)] {
+        for client in [before, Client::new(channel)] {
             for _ in 0..2 {
                 assert_eq!(ask(&client, "carrier").await.unwrap(), "grpc");
                 open(&client, single(), stream::empty().boxed()).await;

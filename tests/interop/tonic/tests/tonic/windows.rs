@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, future::join_all, stream};
+use futures::{FutureExt, StreamExt, future::join_all, stream};
+use prost::Message;
 use testkit::relay::{Pass, Relay};
 use testkit::wait::{eventually, holds, until};
-use tokio::time::sleep;
+use tokio::{task::yield_now, time::sleep};
 use tonic::{
     Request, Response, Streaming, body::Body, codegen::http, service::Routes, transport::Server, tunnel::Tunnel,
 };
@@ -21,6 +22,9 @@ use crate::puppet::{Client, Note, ask, open, service, single, sized, start};
 
 const MIB: usize = 1 << 20;
 const MESSAGE: usize = 64 << 10;
+
+/// The bytes that gRPC puts before each message.
+const PREFIX: usize = 5;
 
 /// A connection's credit, by which it may exceed each limit.
 const CREDIT: usize = 8 * MIB;
@@ -102,6 +106,23 @@ pub async fn a_writer_fills_the_window_of_its_reader(build: Build) {
     }
 }
 
+/// The tunnel adds a byte to each message that travels alone, and that must not come out of the reader's window.
+pub async fn short_messages_fill_the_default_window(build: Build) {
+    let server = serve!(build);
+    let client = connect!(build, server.address);
+    let note = sized(300);
+    let count = 2 * MIB / (PREFIX + note.encoded_len());
+
+    let written = Arc::new(AtomicUsize::new(0));
+    let counter = written.clone();
+    let notes = stream::repeat(note).take(count).then(|note| yield_now().map(|()| Ok(note)));
+    let notes = notes.inspect(move |_| _ = counter.fetch_add(1, SeqCst));
+    let (replies, _) = open(&client, single(), notes.boxed()).await;
+
+    until("the writer finishes", || holds(written.load(SeqCst) == count, || written.clone())).await;
+    assert_eq!(replies.map(Result::unwrap).count().await, count);
+}
+
 pub async fn writers_wait_at_the_limit_while_calls_go_on() {
     let server = serve!(from Server::builder().max_unread_bytes(4 << 20));
     let endpoint =
@@ -157,7 +178,14 @@ pub async fn a_wide_stream_leaves_room_for_the_others() {
 
 fn config() -> TunnelConfig {
     let runtime = tokio::runtime::Handle::current();
-    TunnelConfig { stream_window: 1 << 20, connection_window: 1 << 20, unread: None, pings: None, runtime }
+    TunnelConfig {
+        stream_window: 1 << 20,
+        connection_window: 1 << 20,
+        unread: None,
+        pings: None,
+        has_given_up: Arc::default(),
+        runtime,
+    }
 }
 
 pub async fn a_writer_without_credit_loses_its_stream() {
