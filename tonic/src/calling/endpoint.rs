@@ -203,6 +203,8 @@ impl Endpoint {
     /// Every TCP socket still comes from the connector. But calls leave that socket if shared memory or RDMA reaches the server, and
     /// then pass no proxy. A tunnel that had to open over TCP tries those only a few more times. Sockets of any other type keep
     /// the channel on gRPC.
+    ///
+    /// The connector dials more often than with tonic: for gRPC, for the tunnel, and again if that is slow to open.
     #[must_use]
     pub fn tunnel_with_connector(mut self, enabled: bool) -> Self {
         self.tunnels_connector = enabled;
