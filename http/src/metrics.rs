@@ -12,10 +12,10 @@ use std::{
 use bytes::Bytes;
 use ucrpc_rpc::{
     Channel, Code,
-    server::{Activity, Histogram, Monitor},
+    server::{Activity, Histogram, Monitor, ServerStats},
 };
 use ucrpc_transport::lock::Mutex;
-use ucrpc_transport::{Pool, Transport};
+use ucrpc_transport::{__private::HeldBytes, Pool, Transport};
 
 pub(crate) use self::process::{Process, RESIDENT};
 use crate::table::{Column, Layout, Page, Table};
@@ -24,12 +24,15 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 18] = [
+const GAUGES: [&str; 22] = [
     "busy_workers",
+    "cached_bytes",
     "connections",
     "handshakes",
+    "kept_bytes",
     "listeners",
     "pinned_bytes",
+    "pinned_free_bytes",
     "queued",
     "running",
     "running_bytes",
@@ -41,6 +44,7 @@ const GAUGES: [&str; 18] = [
     "ucx_held",
     "ucx_inflight",
     "ucx_parked_workers",
+    "ucx_worker_bytes",
     "unread_bytes",
     "workers",
 ];
@@ -122,7 +126,7 @@ fn collect(server: &Monitor, channels: &[(String, Channel)]) -> Vec<Family> {
         family("server_ready", "Whether clients should use the server.", "gauge")
             .with([(Labels::new(), server.is_ready().into())]),
     ];
-    for (name, help, value) in server.stats().named() {
+    for (name, help, value) in server_stats(server).named() {
         all.push(field("server", name, help).with([(Labels::new(), value)]));
     }
     connections(server, &mut all);
@@ -158,6 +162,13 @@ fn of_channels(channels: &[(String, Channel)]) -> impl Iterator<Item = Family> {
         };
         family.with(values.into_iter().map(|(channel, value)| (vec![("channel", channel)], value)))
     })
+}
+
+/// Adds the responses that the transport holds. That takes a look at each connection, which is too slow for [`Monitor::stats`].
+pub(crate) fn server_stats(server: &Monitor) -> ServerStats {
+    let mut stats = server.stats();
+    stats.unread_bytes += server.connections().iter().map(HeldBytes::outgoing).sum::<u64>();
+    stats
 }
 
 fn tls(server: &Monitor, all: &mut Vec<Family>) {

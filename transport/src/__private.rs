@@ -138,6 +138,13 @@ pub fn side_traffic(main: &Sender) -> &SideTraffic {
     &main.shared().side_traffic
 }
 
+/// Counts what `side` holds among the [`HeldBytes`] of `main`.
+pub fn note_side(main: &Sender, side: &Sender) {
+    let mut sides = main.shared().sides.lock();
+    sides.retain(|side| side.strong_count() > 0);
+    sides.push(std::sync::Arc::downgrade(side.shared()));
+}
+
 /// The bodies that the peer has yet to read, if an RDMA card does that.
 pub fn card_reads(sender: &Sender) -> Option<&CardReads> {
     sender.shared().card_reads.get().map(Box::as_ref)

@@ -251,7 +251,7 @@ fn facts(server: &Monitor, total: &Activity, view: View) -> Table {
         let descriptors = format!("{} of {}", process.open_fds, process.max_fds);
         rows.push(fact("descriptors", descriptors, "Open descriptors of the process, and their limit."));
     }
-    rows.extend(server.stats().named().map(|(name, help, value)| {
+    rows.extend(crate::metrics::server_stats(server).named().map(|(name, help, value)| {
         fact(name, if view == View::Html && name.ends_with("bytes") { size(value) } else { view.count(value) }, help)
     }));
     let columns = &[Column::Text("name"), Column::Number("value"), Column::Text("meaning")];

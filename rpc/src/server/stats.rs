@@ -44,7 +44,7 @@ counters! {
         side_connections,
         /// Connections that came as side connections and showed no valid token in time. Behind a load balancer, that is usual.
         refused_side_connections,
-        /// Bytes of responses that wait for their clients, beyond those in the send queues of the connections.
+        /// Bytes of responses that wait for their clients. Metrics and `/status` add those that the connections have taken.
         unread_bytes,
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
 use crate::{
@@ -71,12 +71,18 @@ pub struct HeldBytes {
 
 impl HeldBytes {
     /// `None` unless the peer has been silent beyond the keepalive's deadline.
-    pub fn of(Observer { shared }: &Observer) -> Option<Self> {
-        let reads = shared.card_reads.get();
-        shared.is_peer_paused.load(Relaxed).then(|| Self {
-            outgoing: shared.queued().1 + reads.map_or(0, |reads| reads.bytes()),
-            incoming: reads.map(|reads| reads.incoming()),
+    pub fn of(connection: &Observer) -> Option<Self> {
+        connection.shared.is_peer_paused.load(Relaxed).then(|| Self {
+            outgoing: Self::outgoing(connection),
+            incoming: connection.shared.card_reads.get().map(|reads| reads.incoming()),
         })
+    }
+
+    /// The bytes for any peer that are queued, or that its card has yet to read, with those of side connections.
+    pub fn outgoing(Observer { shared }: &Observer) -> u64 {
+        let of = |shared: &Shared| shared.queued().1 + shared.card_reads.get().map_or(0, |reads| reads.bytes());
+        let sides = shared.sides.lock().clone();
+        of(shared) + sides.iter().filter_map(Weak::upgrade).map(|side| of(&side)).sum::<u64>()
     }
 }
 

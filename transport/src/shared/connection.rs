@@ -126,6 +126,8 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
+    /// The side connections of a server's connection, for monitoring.
+    pub(crate) sides: crate::lock::Mutex<Vec<std::sync::Weak<Self>>>,
     /// Set before a connection opens on which RDMA cards read the bodies.
     pub(crate) card_reads: OnceLock<Box<CardReads>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
@@ -190,6 +192,7 @@ impl Shared {
             tell_bytes: AtomicU64::new((config.recv_window_bytes / 8).max(1)),
             counters: ConnectionCounters::default(),
             side_traffic: SideTraffic::default(),
+            sides: crate::lock::Mutex::default(),
             card_reads: OnceLock::new(),
             max_direct_copy: AtomicU32::new(0),
             direct: OnceLock::new(),

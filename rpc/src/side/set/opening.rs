@@ -203,6 +203,7 @@ impl MainConnection for Sides {
         let Some(Offer { side, .. }) = offer else { return false };
         self.drop_offer(state);
         tokens.open.fetch_add(1, Relaxed);
+        ucrpc_transport::__private::note_side(&self.main, &connection.sender());
         state.sides.push(Side::joined(side, connection));
         state.unsent.push_back(Control::Joined { side });
         state.idleness.note(0, Instant::now());
