@@ -11,12 +11,13 @@ use testkit::{child, scale::scaled, wait::Wait};
 use self::node::{Cable, Node, QUOTA};
 use crate::store::PATIENCE;
 
-const CASES: [(&str, fn()); 5] = [
+const CASES: [(&str, fn()); 6] = [
     ("a_client_whose_sends_wait_stays_and_an_unplugged_one_does_not", waiting_is_no_cut),
     ("a_crowd_takes_tcp_and_learns_the_limit", a_crowd_takes_tcp),
     ("a_crowd_that_needs_ucx_is_served_beyond_the_guarantee", a_crowd_needs_ucx),
     ("a_silent_peer_leaves_the_whole_receive_quota_to_others", the_quota_stays_free),
     ("endpoints_that_were_closed_while_full_return_their_shares", shares_return),
+    ("responses_that_a_silent_peer_has_yet_to_read_are_in_the_metrics", unread_is_shown),
 ];
 
 const SEEDED: &str = "healthy_peers_notice_nothing_with_seed_";
@@ -192,6 +193,29 @@ fn the_quota_stays_free() {
     silent.set_cable(Cable::Working);
     silent.process.resume();
     silent.ask("finish", &to);
+}
+
+/// The responses are so few that all of them are announced.
+fn unread_is_shown() {
+    const LEN: usize = 300_000;
+    let [mut server, mut client] = [1024; 2].map(Node::start);
+    let to = server.address.clone();
+    let metric = |server: &Node, name: &str| {
+        let page = server.page("/metrics");
+        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<usize>().ok()).expect("the metric")
+    };
+    assert_eq!(connect(&mut client, &to, 1), 1);
+    assert!(metric(&server, "ucrpc_memory_ucx_worker_bytes") > 4 << 20);
+
+    client.ask(&format!("held 3 {LEN}"), &to);
+    server.ask("await 3", "");
+    client.process.pause();
+    server.ask("release", "");
+    PATIENTLY.blocking("the responses count", || metric(&server, "ucrpc_server_unread_bytes") / LEN == 3);
+
+    client.process.resume();
+    client.ask("finish", &to);
+    PATIENTLY.blocking("nothing waits", || metric(&server, "ucrpc_server_unread_bytes") == 0);
 }
 
 /// The client's only worker has room for one round of connections, and not for two.

@@ -12,7 +12,8 @@
 //! The first two rows are the fast path of small calls, which takes no lock. The last row has these layers:
 //!
 //! - `region` maps large regions and cuts runs of pages from them. Free pages go back to the system.
-//! - `registration` registers a region with an RDMA device once, and unpins it when transfers no longer use it.
+//! - `registration` registers a region with an RDMA device and unpins it, as `proto::pinning` decides. `cgroup` tells that
+//!   policy how much memory is left.
 //! - `prepare` does that on other threads than the dispatchers, and ahead of a store that grows.
 //! - `priority` keeps those spare regions from taking locked memory that is needed now.
 //! - `cache` keeps freed runs by size class, because a fresh page costs a fault, which takes longer than receiving into it.
@@ -26,7 +27,7 @@
 //!
 //! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory,
 //! `locked` the memory that RDMA devices pin, and `counters` the registrations and the copies. `fork` decides what a forked child
-//! inherits.
+//! inherits, and `resident` sums up what the memory is for.
 
 pub(crate) mod adopted;
 mod aligned;
@@ -34,11 +35,11 @@ mod application;
 mod aside;
 pub(crate) mod budget;
 mod cache;
+pub(crate) mod cgroup;
 mod counters;
 mod denial;
 mod foreign;
 pub(crate) mod fork;
-mod free;
 pub mod gather;
 pub mod keep;
 mod lent;
@@ -52,6 +53,7 @@ mod reclaim;
 mod region;
 mod registration;
 pub(crate) mod remap;
+mod resident;
 pub mod small;
 #[cfg(all(test, not(loom)))]
 mod tests;
@@ -66,10 +68,11 @@ pub(crate) use counters::counters;
 pub use foreign::ForeignBuf;
 pub use lent::{Lent, SendLoan};
 pub use pool::{Pool, PoolBuf, PoolConfig};
-pub(crate) use prepare::Preparation;
+pub(crate) use prepare::{Preparation, unpin_while};
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
-pub(crate) use region::{Handle, is_adopted, is_registered};
+pub(crate) use region::{Handle, is_adopted, is_registered, usage};
 pub(crate) use registration::{Claim, Registrar};
+pub(crate) use resident::WorkerMemory;
 pub(crate) use ucrpc_proto::__private::spare;
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.

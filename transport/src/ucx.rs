@@ -59,6 +59,7 @@ mod uncached;
 mod verbs;
 mod window;
 mod worker;
+mod writable;
 
 pub(crate) use capacity::worker_limits;
 pub(crate) use cm::CmListener;
@@ -84,6 +85,7 @@ pub(crate) use survey::{Survey, Surveyed};
 pub use verbs::queue_pair_limit;
 pub(crate) use window::{Window, Windows};
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
+pub(crate) use writable::FetchWait;
 
 /// Largest AM header to send or accept, bytes. A worker may send less: see [`Worker::max_header`].
 pub(crate) const MAX_AM_HEADER: usize = 1024;

@@ -17,6 +17,7 @@ export! {
     curve
     direct
     error
+    free
     header
     hello
     idle
@@ -26,6 +27,7 @@ export! {
     order
     part
     pause
+    pinning
     places
     queue
     rails

@@ -25,6 +25,7 @@
 //! | `liveness` | whether the peer still answers |
 //! | `lifecycle` | closing without losing what was sent |
 //! | `shares` | what each connection may hold of a UCX worker |
+//! | `pinning`, `free` | where the pool's buffers lie, and which of its regions are pinned |
 //! | `retry` | when a channel tries a better transport again |
 //! | `wait`, `spin`, `idle`, `overtime`, `recovery` | when a waiting thread spins, and when it sleeps |
 //! | `queue` | the queues between threads |
@@ -49,6 +50,7 @@ mod credit;
 mod curve;
 mod direct;
 mod error;
+mod free;
 mod header;
 mod hello;
 mod idle;
@@ -60,6 +62,7 @@ mod order;
 mod overtime;
 mod part;
 mod pause;
+mod pinning;
 mod places;
 #[allow(unsafe_code, reason = "lock-free nodes")]
 mod queue;

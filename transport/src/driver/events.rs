@@ -299,12 +299,12 @@ impl Core {
                 }
             }
             (&UcxOp::FetchPart { seq, .. }, Ok(())) => {
-                let result = link.on_read_ended(io, false).and_then(|()| link.on_part_fetched(core, io, seq));
+                let result = link.on_read_ended(core, io, false).and_then(|()| link.on_part_fetched(core, io, seq));
                 core.wake_reader();
                 self.settle(key, result);
             }
             (_, result) => {
-                let result = link.on_read_ended(io, true).and(result).map_err(|error| conn.end_by_ucx(error));
+                let result = link.on_read_ended(core, io, true).and(result).map_err(|error| conn.end_by_ucx(error));
                 self.settle(key, result);
             }
         }
@@ -318,7 +318,7 @@ impl Core {
             Some(Link::Ucx(link)) => {
                 // As with a whole message, nothing happens then but the delivery of frames.
                 is_plain = matches!(op, UcxOp::Fetch { .. }) && link.no_room.is_empty() && link.held.is_empty();
-                let next = link.on_read_ended(io, failed);
+                let next = link.on_read_ended(core, io, failed);
                 link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))).and(next)
             }
             Some(Link::Cm(link)) => link.on_fetched(core, io, &op, buf, result),

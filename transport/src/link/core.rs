@@ -85,6 +85,12 @@ pub(crate) struct ConnCore {
 }
 
 impl ConnCore {
+    /// A function with which another thread has the connection served.
+    pub(crate) fn waker(&self) -> impl FnOnce() + Send + use<> {
+        let connection = self.shared.clone();
+        move || connection.announce()
+    }
+
     /// Names the peer of an open connection, for the log.
     pub(crate) fn remote(&self) -> Option<String> {
         self.shared.info.get().map(|info| info.remote())

@@ -39,7 +39,7 @@ use crate::{
         order::Reorder,
     },
     shared::{connection::Outgoing, send::Numbering},
-    ucx::{EndpointId, Mode, Rendezvous, Source, Worker},
+    ucx::{EndpointId, FetchWait, Mode, Rendezvous, Source, Worker},
 };
 
 /// The content of the PING that announces this side's close.
@@ -97,6 +97,8 @@ pub(crate) struct CmLink {
     parked: u64,
     /// In the order of their numbers.
     announced: VecDeque<Announced>,
+    /// The fetches that wait while another thread registers their buffers.
+    unprepared: VecDeque<(FetchWait, Announced, RecvBuf)>,
     /// Bytes and number of the fetches in progress.
     fetching: (u64, u32),
     /// Tokens and sizes of the large sends in progress.
@@ -122,6 +124,7 @@ impl CmLink {
             expected,
             parked: 0,
             announced: VecDeque::new(),
+            unprepared: VecDeque::new(),
             fetching: (0, 0),
             sending: Vec::new(),
             excused: None,
@@ -248,6 +251,11 @@ impl CmLink {
 
     /// Fetches announced messages, as long as the application has room for them.
     fn fetch_announced(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        while self.unprepared.front().is_some_and(|(wait, ..)| wait.is_over()) {
+            let Some((_wait, message, buf)) = self.unprepared.pop_front() else { break };
+            self.fetch_now(core, io, message, buf)?;
+        }
+
         self.memory.end();
         while let Some(first) = self.announced.front() {
             let in_turn = first.sn == self.expected;
@@ -267,11 +275,23 @@ impl CmLink {
                     break;
                 }
             };
-            let Some(Announced { sn, pad, rndv }) = self.announced.pop_front() else { break };
-            start_fetch(io, self.ep, rndv, buf, UcxOp::FetchCm { connection: core.key, sn, pad })?;
+            let Some(message) = self.announced.pop_front() else { break };
+            let wait = match (&buf, io.worker_of(self.ep)) {
+                (RecvBuf::Pool(buf), Some(worker)) => worker.prepare_target(buf, || core.waker()),
+                _ => None,
+            };
+            match wait {
+                Some(wait) => self.unprepared.push_back((wait, message, buf)),
+                None => self.fetch_now(core, io, message, buf)?,
+            }
             self.fetching = (self.fetching.0 + len as u64, self.fetching.1 + 1);
         }
         Ok(())
+    }
+
+    fn fetch_now(&self, core: &ConnCore, io: &mut Io, message: Announced, buf: RecvBuf) -> Result<()> {
+        let Announced { sn, pad, rndv } = message;
+        start_fetch(io, self.ep, rndv, buf, UcxOp::FetchCm { connection: core.key, sn, pad })
     }
 
     pub(crate) fn on_fetched(
@@ -442,6 +462,7 @@ impl Backend for CmLink {
             fail_operations(core, io, self.ep);
         }
         self.announced.clear();
+        self.unprepared.clear();
         self.order = Reorder::new(1);
     }
 }

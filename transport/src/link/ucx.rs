@@ -316,7 +316,7 @@ impl Backend for UcxLink {
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         if !self.unprepared.is_empty() {
-            self.fetch_prepared(io)?;
+            self.fetch_prepared(core, io)?;
         }
         self.retry_quota(core, io)?;
         send_queued(self, core, io)?;

@@ -15,7 +15,7 @@ use super::{
     region::{Adoption, Attempt, Handle, Region},
     registration::{self, Registrar},
 };
-use crate::lock::Mutex;
+use crate::{lock::Mutex, proto::pinning::Reason};
 
 /// The least time between two attempts to register a region. Each may pin all of it before it fails, and UCX logs errors for each.
 pub(super) const RETRY: Duration = Duration::from_secs(30);
@@ -151,7 +151,7 @@ fn register(region: &Region, registrar: &dyn Registrar, is_new: bool) {
     if !is_needed(&mut adoption.lock()) {
         return;
     }
-    let mut claim = registration::Claim::default();
+    let mut claim = registration::Claim::new();
     loop {
         if let Some(handle) = registrar.register(region.memory()) {
             if let Some(attempt) = adoption.lock().attempt_of(registrar.id()) {
@@ -159,7 +159,7 @@ fn register(region: &Region, registrar: &dyn Registrar, is_new: bool) {
             }
             return;
         }
-        if !claim.displace(is_new) {
+        if !claim.displace(if is_new { Reason::Reservation } else { Reason::Buffer }) {
             let bytes = region.memory().len();
             return log!(
                 warn,

@@ -15,11 +15,10 @@ use super::{
     adopted::Adopted,
     foreign::Owner,
     fork,
-    free::FreeRanges,
     region::Region,
     waiters::{Arrival, Cut, Waiters, Want},
 };
-use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion};
+use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion, proto::free::FreeRanges};
 
 /// Memory that is registered with the RDMA devices once, however many transfers use it.
 ///

@@ -4,12 +4,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{
     PAGE,
-    region::{Run, SHARED_UP_TO},
+    region::{Reuse, Run},
 };
-use crate::lock::Mutex;
+use crate::{lock::Mutex, proto::pinning::SHARED_UP_TO};
 
 /// Bytes that a cache keeps over all classes, unless a single class asks for more.
 pub(super) const CACHED: usize = 256 << 20;
+
+/// A cache takes runs of pinned regions only up to this many bytes. They save no page faults, but only the lock of the arena.
+const CACHED_PINNED: usize = 8 << 20;
 
 /// A miss does not shrink a cache below this fraction of the bytes that it has recently missed.
 const MISSED_FRACTION: usize = 8;
@@ -73,7 +76,11 @@ impl Cache {
         let run = free.runs.pop()?;
         free.unused = free.unused.min(free.runs.len());
         self.bytes.fetch_sub(class.size, Ordering::Relaxed);
-        Some(run).filter(|run| !run.is_inherited())
+        Some(run).filter(|run| !run.is_inherited() && run.region().reuse() != Reuse::Never)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 
     /// Notes that a run of `size` bytes was not in the cache. If it is large, frees about as many bytes of other large runs.
@@ -95,7 +102,12 @@ impl Cache {
     /// Keeps a run, or frees it if enough are kept.
     pub(super) fn put(&self, Class(index): Class, run: Run) {
         let (class, free) = &self.classes[index];
-        let has_room = self.bytes.load(Ordering::Relaxed).saturating_add(class.size) <= self.max_bytes;
+        let max_bytes = match run.region().reuse() {
+            Reuse::Freely => self.max_bytes,
+            Reuse::Sparingly if class.size <= SHARED_UP_TO => CACHED_PINNED,
+            Reuse::Sparingly | Reuse::Never => return,
+        };
+        let has_room = self.bytes.load(Ordering::Relaxed).saturating_add(class.size) <= max_bytes;
         if let Some(mut free) = free.try_lock().filter(|free| has_room && free.runs.len() < class.keep) {
             self.bytes.fetch_add(class.size, Ordering::Relaxed);
             free.runs.push(run);

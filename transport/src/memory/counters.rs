@@ -1,10 +1,10 @@
 //! Counts the registrations of the process, and the copies that take their place.
 
-use super::{locked, per_process::PerProcess};
+use super::per_process::PerProcess;
 use crate::stats::Counter;
 
 crate::counters! {
-    /// What the process has registered with RDMA devices, and what it has copied instead.
+    /// What the process has registered with RDMA devices, what it has copied instead, and what its memory is for.
     MemoryStats, MemoryCounters of Counter {
         /// Registrations of whole regions: those of the pools, and each `MemoryRegion`.
         registrations,
@@ -17,14 +17,14 @@ crate::counters! {
     } and {
         /// Bytes that the kernel has pinned for the process, including the buffers of UCX's workers and of other libraries.
         pinned_bytes,
-    }
-}
-
-impl MemoryStats {
-    /// The current values. This reads a file in `/proc`.
-    #[must_use]
-    pub fn now() -> Self {
-        Self { pinned_bytes: locked::pinned(), ..counters().snapshot() }
+        /// Bytes of the large buffers that the application keeps, and that count against no quota.
+        kept_bytes,
+        /// Bytes of free buffers that the pools keep for a few seconds.
+        cached_bytes,
+        /// Bytes of free pages that stay resident because their region is pinned for RDMA.
+        pinned_free_bytes,
+        /// Bytes of the buffers of UCX's workers for RDMA, estimated from the lengths of their queues.
+        ucx_worker_bytes,
     }
 }
 

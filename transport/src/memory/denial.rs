@@ -48,7 +48,6 @@ impl Denial {
             self.bytes.store(0, Relaxed);
             return false;
         }
-        let (_, in_buffers) = region::usage();
-        in_buffers < bytes || self.since.lock().is_some_and(|since| now >= since + SHORTAGE_TIMEOUT)
+        region::usage().lent < bytes || self.since.lock().is_some_and(|since| now >= since + SHORTAGE_TIMEOUT)
     }
 }

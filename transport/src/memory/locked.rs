@@ -164,9 +164,22 @@ impl Budget {
 
     /// Takes `bytes` from the budget, if they are left for this purpose.
     pub(crate) fn charge(&'static self, purpose: Use, bytes: u64) -> Option<Charge> {
+        self.charge_ahead(purpose, bytes, 0)
+    }
+
+    /// Returns true if transfers must give up memory.
+    pub(crate) fn is_exceeded(&self) -> bool {
+        let spent = self.spent.lock();
+        spent.fixed(Use::Region) + spent.transfers > self.usable()
+    }
+
+    /// Like [`charge`](Self::charge), before another thread has unpinned any of the `unpinnable` bytes. Until then, half of the
+    /// unplanned eighth stands in for them.
+    pub(crate) fn charge_ahead(&'static self, purpose: Use, bytes: u64, unpinnable: u64) -> Option<Charge> {
         let mut spent = self.spent.lock();
+        let usable = self.usable() + unpinnable.min(spent.transfers).min(self.limit / 16);
         let total = spent.fixed(purpose) + spent.transfers;
-        if total.saturating_add(bytes) > self.usable() || *spent.of(purpose) + bytes > self.most(purpose) {
+        if total.saturating_add(bytes) > usable || *spent.of(purpose) + bytes > self.most(purpose) {
             return None;
         }
         *spent.of(purpose) += bytes;
@@ -243,6 +256,21 @@ mod tests {
         let (shares, _overdraft) = (take_all(budget, Use::Connections), budget.overdraw(64 * MIB));
         assert_eq!(shares.len(), 112);
         assert_eq!([Use::Region, Use::Worker].map(|purpose| take_all(budget, purpose).len()), [48, 112]);
+    }
+
+    #[test]
+    fn a_share_is_charged_ahead_only_for_regions_that_can_be_unpinned() {
+        let budget = budget(256);
+        let [mut regions, _workers] = [Use::Region, Use::Worker].map(|purpose| take_all(budget, purpose));
+        let shares = |unpinnable| -> Vec<_> {
+            std::iter::from_fn(|| budget.charge_ahead(Use::Connections, MIB, unpinnable * MIB)).collect()
+        };
+        assert_eq!([0, 8, 112].map(|unpinnable| shares(unpinnable).len()), [0, 8, 16]);
+
+        let _shares = shares(112);
+        assert!(budget.is_exceeded() && take_all(budget, Use::Target).is_empty());
+        regions.truncate(96);
+        assert!(!budget.is_exceeded());
     }
 
     #[test]

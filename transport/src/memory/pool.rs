@@ -18,8 +18,9 @@ use super::{
     quota::{Arriving, Charge, PoolStats, Purpose, Quota, QuotaExceeded},
     reclaim,
     region::{Handle, Region, Run},
-    registration::{self, Registrar, Use},
+    registration::{self, Registrar},
 };
+use crate::proto::pinning::Use;
 
 /// First reservation for a part that grows, bytes.
 const FIRST_ROOM: usize = 64 << 10;
@@ -30,7 +31,8 @@ const FIRST_ROOM: usize = 64 << 10;
 pub struct PoolConfig {
     /// The size classes, in any order. Default: 4 KiB to 64 MiB, and at most 25 % apart from 16 KiB on. A pool keeps at most
     /// 256 MiB of free buffers, or as much as its largest class asks for. It frees those that were not used for 2 to 4 s.
-    /// Unless traffic is heavy, a new buffer of 3 MiB or more takes the place of free ones of other such sizes.
+    /// Unless traffic is heavy, a new buffer of 3 MiB or more takes the place of free ones of other such sizes. Of memory that is
+    /// pinned for RDMA, it keeps 8 MiB, and shares the rest with the other pools.
     pub classes: Vec<SizeClass>,
     /// Bytes of received data that may be arriving, or waiting for the application. Data that the application has taken does
     /// not count. Default: 1 GiB. Peers that announce frames without sending them can hold at most half of it; the other half
@@ -50,7 +52,7 @@ impl Default for PoolConfig {
 
 struct PoolInner {
     cache: Arc<Cache>,
-    quota: Quota,
+    quota: Arc<Quota>,
     denial: Denial,
     registrar: OnceLock<Arc<dyn Registrar>>,
 }
@@ -69,9 +71,9 @@ struct Size {
 impl Pool {
     /// Makes a pool. It allocates buffers only when they are needed.
     pub fn new(config: &PoolConfig) -> Self {
-        let (cache, quota) =
-            (Arc::new(Cache::new(&config.classes)), Quota::new(config.receive_quota, config.send_quota));
-        reclaim::watch(&cache);
+        let cache = Arc::new(Cache::new(&config.classes));
+        let quota = Arc::new(Quota::new(config.receive_quota, config.send_quota));
+        reclaim::watch(&cache, &quota);
         Self(Arc::new(PoolInner { cache, quota, denial: Denial::default(), registrar: OnceLock::new() }))
     }
 
@@ -224,30 +226,49 @@ impl Pool {
     /// The device registration of `bytes`, if they were frozen from a buffer of any pool and its region is registered. A
     /// transfer must hold the value until its end.
     pub(crate) fn registration_of(&self, bytes: &[u8]) -> Option<Handle> {
-        let region = region_of(bytes)?;
-        registration::handle(&region, &**self.registrar()?, Use::of_kept(bytes, &region))
+        self.find(&region_of(bytes)?, Use::Kept(bytes.len()))
     }
 
     /// Does the same for a part of a buffer that is about to receive.
     pub(crate) fn registration_for_receiving(&self, bytes: &[u8]) -> Option<Handle> {
-        let region = region_of(bytes)?;
-        registration::handle(&region, &**self.registrar()?, Use::Buffer)
+        self.find(&region_of(bytes)?, Use::Buffer)
     }
 
-    /// Returns true if [`registration_of`](Self::registration_of) would have to register the region of `bytes` first.
-    pub(crate) fn would_register(&self, bytes: &[u8]) -> bool {
-        let is_due = |region: Arc<Region>| registration::is_due(&region, Use::of_kept(bytes, &region));
-        self.registrar().is_some() && region_of(bytes).is_some_and(is_due)
+    fn find(&self, region: &Arc<Region>, purpose: Use) -> Option<Handle> {
+        let registrar = self.registrar()?;
+        let handle = registration::find(region, purpose);
+        if handle.is_none() {
+            prepare::on_copied(region, registrar, purpose);
+        }
+        handle
+    }
+
+    /// Returns true if the region of `bytes` should be registered before they are sent.
+    pub(crate) fn would_register(bytes: &[u8], registrar: &impl Registrar) -> bool {
+        region_of(bytes).is_some_and(|region| prepare::due(&region, registrar, Use::Kept(bytes.len())).is_some())
     }
 
     /// Has another thread do that, which then calls the function that `waker` makes.
     pub(crate) fn prepare_to_send<W: FnOnce() + Send + 'static>(
-        &self,
         bytes: &[u8],
+        registrar: impl Registrar + 'static,
         waker: impl FnOnce() -> W,
     ) -> Option<Preparation> {
-        let region = region_of(bytes)?;
-        prepare::begin_to_send(&region, self.registrar()?, Use::of_kept(bytes, &region), waker)
+        prepare::begin_to_send(&region_of(bytes)?, registrar, Use::Kept(bytes.len()), waker)
+    }
+
+    /// Does the same for a part of a buffer that is about to receive.
+    pub(crate) fn prepare_to_receive<W: FnOnce() + Send + 'static>(
+        bytes: &[u8],
+        registrar: impl Registrar + Clone + 'static,
+        waker: impl FnOnce() -> W,
+    ) -> Option<Preparation> {
+        prepare::begin(&region_of(bytes)?, registrar, waker)
+    }
+
+    /// Returns true if `bytes` lie in a buffer of any pool.
+    pub(crate) fn has(bytes: &[u8]) -> bool {
+        region_of(bytes).is_some()
     }
 }
 
@@ -275,7 +296,7 @@ struct Loan {
     class: Option<Class>,
     counted: Counted,
     /// Keeps the region registered while a transfer may use the buffer.
-    handle: OnceLock<Option<Handle>>,
+    handle: OnceLock<Handle>,
     pool: Pool,
 }
 
@@ -347,22 +368,28 @@ impl PoolBuf {
 
     /// Has another thread register this buffer's region, if it needs that before a card can receive into it. That thread then calls
     /// the function that `waker` makes.
-    pub(crate) fn prepare<W: FnOnce() + Send + 'static>(&self, waker: impl FnOnce() -> W) -> Option<Preparation> {
-        prepare::begin(self.0.run().region(), self.0.pool.registrar()?, waker)
+    pub(crate) fn prepare<W: FnOnce() + Send + 'static>(
+        &self,
+        registrar: impl Registrar + Clone + 'static,
+        waker: impl FnOnce() -> W,
+    ) -> Option<Preparation> {
+        prepare::begin(self.0.run().region(), registrar, waker)
     }
 
     /// Does the same before a card reads this buffer.
     pub(crate) fn prepare_to_send<W: FnOnce() + Send + 'static>(
         &self,
+        registrar: impl Registrar + 'static,
         waker: impl FnOnce() -> W,
     ) -> Option<Preparation> {
-        prepare::begin_to_send(self.0.run().region(), self.0.pool.registrar()?, Use::Buffer, waker)
+        prepare::begin_to_send(self.0.run().region(), registrar, Use::Buffer, waker)
     }
 
-    /// The device registration of this buffer's region. `None` if no device needs one, or the region cannot be pinned.
+    /// The device registration of this buffer's region. `None` if no device needs one, or the region is not pinned.
     pub(crate) fn registration(&self) -> Option<Handle> {
-        let find = || registration::handle(self.0.run().region(), &**self.0.pool.registrar()?, Use::Buffer);
-        self.0.handle.get_or_init(find).clone()
+        let handle = self.0.pool.find(self.0.run().region(), Use::Buffer)?;
+        self.0.handle.get_or_init(|| handle.clone());
+        Some(handle)
     }
 }
 

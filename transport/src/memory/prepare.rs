@@ -2,7 +2,7 @@
 //!
 //! That takes about 2 ms for 8 MiB, for which all connections of a dispatcher would wait. So only the body that needs the region
 //! waits. A store that keeps what it receives fills region after region, and gets the next ones prepared before it needs them. Spare
-//! regions are unpinned like all idle ones, and then return to the system.
+//! regions are unpinned like all sparse ones, and then return to the system.
 
 use std::sync::{
     Arc, OnceLock,
@@ -13,10 +13,14 @@ use super::{
     budget::reserve,
     per_process::PerProcess,
     reclaim,
-    region::{Handle, REGION, Region, Run},
-    registration::{self, Registrar, Use},
+    region::{Handle, Region, Run, with_policy},
+    registration::{self, Claim, Registrar},
 };
-use crate::{blocking::BlockingPool, lock::Mutex};
+use crate::{
+    blocking::BlockingPool,
+    lock::Mutex,
+    proto::pinning::{Kind, REGION, Reason, Use},
+};
 
 /// One thread faults in about 30 Gb/s.
 const THREADS: usize = 4;
@@ -44,12 +48,12 @@ struct State {
 #[derive(Default)]
 struct Growth {
     regions: u32,
-    tick: u64,
+    tick: u32,
 }
 
 impl Growth {
     /// Notes that a region begins to fill, and returns true if more will probably follow.
-    fn on_region(&mut self, tick: u64) -> bool {
+    fn on_region(&mut self, tick: u32) -> bool {
         self.regions = if tick > self.tick + 1 { 1 } else { self.regions.saturating_add(1) };
         self.tick = tick;
         self.regions >= GROWING_FROM
@@ -67,16 +71,16 @@ impl Preparation {
 }
 
 /// Prepares a region to receive a body, and then calls the function that `waker` makes. Returns `None` if the body need not wait. That
-/// includes the case that there is no thread to be had, in which its fetch registers the region.
+/// includes the case that there is no thread to be had, in which it is copied.
 pub(super) fn begin<W: FnOnce() + Send + 'static>(
     region: &Arc<Region>,
-    registrar: &Arc<dyn Registrar>,
+    registrar: impl Registrar + Clone + 'static,
     waker: impl FnOnce() -> W,
 ) -> Option<Preparation> {
-    let job = Job { purpose: Use::Buffer, faults_in: true };
-    let preparation = start(region, registrar, job, waker);
+    let preparation = due(region, &registrar, Use::Buffer)
+        .and_then(|reason| start(region, Arc::new(registrar.clone()), Job { reason, faults_in: true }, waker()));
     if region.begins_to_fill() && STATE.get().growth.lock().on_region(registration::now()) {
-        add_spares(registrar);
+        add_spares(&(Arc::new(registrar) as _));
     }
     preparation
 }
@@ -84,36 +88,78 @@ pub(super) fn begin<W: FnOnce() + Send + 'static>(
 /// Does the same for a region that a card will read.
 pub(super) fn begin_to_send<W: FnOnce() + Send + 'static>(
     region: &Arc<Region>,
-    registrar: &Arc<dyn Registrar>,
+    registrar: impl Registrar + 'static,
     purpose: Use,
     waker: impl FnOnce() -> W,
 ) -> Option<Preparation> {
-    // If the budget refuses the buffer for a long copy, nobody needs its pages.
-    let faults_in = region.memory().len() < 2 * REGION;
-    start(region, registrar, Job { purpose, faults_in }, waker)
+    let reason = due(region, &registrar, purpose)?;
+    start(region, Arc::new(registrar), Job::to_send(region, reason), waker())
+}
+
+/// Returns a reason if a transfer should wait for a registration.
+#[inline]
+pub(super) fn due(region: &Region, registrar: &impl Registrar, purpose: Use) -> Option<Reason> {
+    match registration::find(region, purpose) {
+        Some(handle) => registrar.must_join(&handle).then_some(Reason::Buffer),
+        None => registration::reason_to_pin(region, purpose),
+    }
+}
+
+/// Notes that a transfer is copied, and has its region pinned for later ones if that is due.
+#[cold]
+pub(super) fn on_copied(region: &Arc<Region>, registrar: &Arc<dyn Registrar>, purpose: Use) {
+    let reason = match purpose {
+        Use::Buffer => registration::reason_to_pin(region, purpose),
+        Use::Kept(len) => with_policy(|policy| policy.on_copied(region.address(), len)).then_some(Reason::Copies),
+    };
+    let Some(job) = reason.map(|reason| Job::to_send(region, reason)) else { return };
+
+    let region = Arc::downgrade(region);
+    let registrar = registrar.clone();
+    spawn(move || {
+        drop(region.upgrade().and_then(|region| job.run(&region, &*registrar)));
+        reclaim::unless_exiting(registration::trim);
+    });
+}
+
+/// Has another thread unpin regions while the process `is_short` of locked memory.
+pub(crate) fn unpin_while(is_short: impl Fn() -> bool + Send + 'static) {
+    spawn(move || {
+        reclaim::unless_exiting(|| {
+            let mut claim = Claim::new();
+            while is_short() && claim.unpin_oldest() {}
+        });
+    });
 }
 
 #[derive(Clone, Copy)]
 struct Job {
-    purpose: Use,
+    reason: Reason,
     /// The registration would fault the pages in too, but under locks that dispatchers and forks need.
     faults_in: bool,
 }
 
-#[inline]
-fn start<W: FnOnce() + Send + 'static>(
-    region: &Arc<Region>,
-    registrar: &Arc<dyn Registrar>,
-    job: Job,
-    waker: impl FnOnce() -> W,
-) -> Option<Preparation> {
-    if !registration::is_due(region, job.purpose) {
-        return None;
+impl Job {
+    fn to_send(region: &Region, reason: Reason) -> Self {
+        // If the budget refuses the buffer for a long copy, nobody needs its pages.
+        Self { reason, faults_in: region.memory().len() < 2 * REGION }
     }
 
-    let wake = waker();
+    fn run(self, region: &Region, registrar: &dyn Registrar) -> Option<Handle> {
+        reclaim::unless_exiting(|| {
+            registration::pin(region, registrar, self.reason, self.faults_in).inspect(|handle| registrar.join(handle))
+        })?
+    }
+}
+
+#[cold]
+fn start(
+    region: &Arc<Region>,
+    registrar: Arc<dyn Registrar>,
+    job: Job,
+    wake: impl FnOnce() + Send + 'static,
+) -> Option<Preparation> {
     let region = region.clone();
-    let registrar = registrar.clone();
     let result = Arc::new(OnceLock::new());
     let awaited = Arc::downgrade(&result);
 
@@ -121,44 +167,33 @@ fn start<W: FnOnce() + Send + 'static>(
         if awaited.strong_count() == 0 {
             return;
         }
-        let handle = register(&region, &*registrar, job);
+        let handle = job.run(&region, &*registrar);
         if let Some(result) = awaited.upgrade() {
             _ = result.set(handle);
             // The woken thread often preempts this one, whose reference would then count as a transfer in flight.
             drop(result);
             wake();
         }
+        reclaim::unless_exiting(registration::trim);
     };
     spawn(work).then_some(Preparation(result))
 }
 
-fn register(region: &Arc<Region>, registrar: &dyn Registrar, job: Job) -> Option<Handle> {
-    let is_due = registration::is_due(region, job.purpose);
-    if is_due && job.faults_in {
-        region.fault_in();
-    }
-
-    let handle = reclaim::unless_exiting(|| registration::handle(region, registrar, job.purpose)).flatten();
-    if is_due && handle.is_none() {
-        drop(region.take_free_runs());
-    }
-    handle
-}
-
 fn add_spares(registrar: &Arc<dyn Registrar>) {
     let state = STATE.get();
-    let missing = SPARES.saturating_sub(Region::count_empty() + state.coming.load(Relaxed));
+    let missing = SPARES.saturating_sub(with_policy(|policy| policy.count_spare()) + state.coming.load(Relaxed));
 
     for _ in 0..missing {
         let registrar = registrar.clone();
         state.coming.fetch_add(1, Relaxed);
         let job = move || {
             // When the run is dropped, its region is free for others if it is registered, and is unmapped otherwise.
-            if let Some(run) = Run::in_new_region(REGION) {
+            if let Some(run) = Run::in_new_region(REGION, Kind::Shared) {
                 run.region().fault_in();
                 reclaim::unless_exiting(|| registration::add_spare(run.region(), &*registrar));
             }
             state.coming.fetch_sub(1, Relaxed);
+            reclaim::unless_exiting(registration::trim);
         };
         if !spawn(job) {
             state.coming.fetch_sub(1, Relaxed);

@@ -5,9 +5,10 @@
 
 use std::{
     collections::VecDeque,
+    path::Path,
     sync::{Arc, PoisonError, RwLock, Weak},
     thread::{self, Thread},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use once_cell::race::OnceBool;
@@ -15,17 +16,20 @@ use once_cell::race::OnceBool;
 use super::{
     budget::reserve,
     cache::{CACHED, Cache},
+    cgroup,
     per_process::PerProcess,
-    region, registration,
+    quota::Quota,
+    region,
+    registration::{self, TICK},
 };
 use crate::lock::{Mutex, MutexGuard};
 
-/// A cached buffer is freed after one to two of these without use.
-const TICK: Duration = Duration::from_secs(2);
+/// Regions of fewer bytes have no holes that are worth reading the cgroup's files.
+const READS_CGROUP_FROM: usize = 64 << 20;
 
 #[derive(Default)]
 struct State {
-    caches: Vec<Weak<Cache>>,
+    pools: Vec<(Weak<Cache>, Weak<Quota>)>,
     jobs: VecDeque<Box<dyn FnOnce() + Send>>,
     running: Option<Thread>,
 }
@@ -38,13 +42,19 @@ static HAS_EXITED: PerProcess<Mutex<bool>> = PerProcess::new(Mutex::default);
 /// The same for the threads that prepare regions. They work at the same time, and must not wait for this one.
 static IS_EXITING: PerProcess<RwLock<bool>> = PerProcess::new(RwLock::default);
 
-/// Lets the thread trim a cache for as long as that exists.
-pub(super) fn watch(cache: &Arc<Cache>) {
-    let caches = &mut STATE.get().lock().caches;
-    if caches.len() == caches.capacity() {
-        caches.retain(|cache| cache.strong_count() > 0);
+/// Lets the thread trim a pool's cache for as long as that exists. A cached buffer is freed after one to two ticks without use.
+pub(super) fn watch(cache: &Arc<Cache>, quota: &Arc<Quota>) {
+    let pools = &mut STATE.get().lock().pools;
+    if pools.len() == pools.capacity() {
+        pools.retain(|(cache, _)| cache.strong_count() > 0);
     }
-    caches.push(Arc::downgrade(cache));
+    pools.push((Arc::downgrade(cache), Arc::downgrade(quota)));
+}
+
+/// The cache and the quota of each pool.
+pub(super) fn pools() -> impl Iterator<Item = (Arc<Cache>, Arc<Quota>)> {
+    let pools = STATE.get().lock().pools.clone();
+    pools.into_iter().filter_map(|(cache, quota)| cache.upgrade().zip(quota.upgrade()))
 }
 
 /// Starts the thread unless it runs. Call this after taking a run from the regions. If there is no thread to be had, the next
@@ -90,12 +100,12 @@ fn watch_exit() {
 fn run() {
     watch_exit();
     let (mut heap, mut next_tick) = (HeapTrim::default(), Instant::now() + TICK);
-    heap.observe(region::usage().1);
+    heap.observe(region::usage().lent);
     loop {
         let mut state = STATE.get().lock();
         let job = state.jobs.pop_front();
         // Whoever maps a region or submits a job after this check finds that no thread runs.
-        if job.is_none() && region::usage().0 == 0 && !heap.is_due() {
+        if job.is_none() && region::usage().mapped == 0 && !heap.is_due() {
             state.running = None;
             return;
         }
@@ -109,14 +119,18 @@ fn run() {
         }
         job.into_iter().for_each(|job| job());
         if Instant::now() >= next_tick {
-            let caches = STATE.get().lock().caches.clone();
-            caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.trim());
-            registration::tick();
+            pools().for_each(|(cache, _)| cache.trim());
+            registration::tick(headroom());
             drop(has_exited);
-            heap.observe(region::usage().1);
+            heap.observe(region::usage().lent);
             next_tick = Instant::now() + TICK;
         }
     }
+}
+
+fn headroom() -> Option<usize> {
+    let usage = region::usage();
+    if usage.pinned > 0 && usage.mapped >= READS_CGROUP_FROM { cgroup::headroom(Path::new("/")) } else { None }
 }
 
 /// Asks glibc to return its free pages after the application has dropped most of the data that it kept.

@@ -12,23 +12,19 @@ use std::{
     ptr::{self, NonNull},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
     time::Instant,
 };
 
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 
-use super::{PAGE, free::FreeRanges, per_process::PerProcess};
-use crate::{lock::Mutex, queue::Process};
-
-/// Bytes of a region. One registration then serves hundreds of buffers, and several fit into a small memlock limit.
-pub(super) const REGION: usize = 8 << 20;
-/// A longer run gets a region of its own length, because it would leave too much of a shared one unused.
-pub(super) const SHARED_UP_TO: usize = REGION / 3;
-
-/// [`Region::find_empty`] looks at so many of the longest free runs, because it holds the lock of the arena.
-const EMPTY_AMONG: usize = 64;
+use super::{PAGE, per_process::PerProcess};
+use crate::{
+    lock::Mutex,
+    proto::pinning::{Kind, Policy, REGION, Reason, State, Usage},
+    queue::Process,
+};
 
 /// Pages are faulted in by steps of this many bytes, because other threads cannot map memory or start during one.
 const FAULT_STEP: usize = 512 << 10;
@@ -43,10 +39,21 @@ pub(crate) type Handle = Arc<dyn Any + Send + Sync>;
 pub(super) struct Pinning {
     /// Each transfer in flight has a clone.
     pub(super) handle: Option<Handle>,
-    /// The tick in which a transfer last asked for the handle. `None` before the first request.
-    pub(super) asked: Option<u64>,
-    /// The region was registered again only to send data that the application has kept.
-    pub(super) is_for_kept: bool,
+    /// The tick in which the policy last heard of a transfer.
+    pub(super) used: u32,
+    /// A device may have the pages. That begins before there is a handle, and ends after it is gone.
+    keeps_pages: bool,
+}
+
+/// What a cache may do with the freed runs of a region.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reuse {
+    /// They would lose their pages.
+    Freely,
+    /// The region is pinned, so they keep their pages anyway, and can serve other sizes and dispatchers.
+    Sparingly,
+    /// The policy wants no new data there.
+    Never,
 }
 
 /// The registrations of an adopted region.
@@ -81,8 +88,10 @@ pub(super) struct Region {
     len: usize,
     process: Process,
     pub(super) pinning: Mutex<Pinning>,
-    /// A thread holds that lock while a device registers the region.
-    pub(super) is_being_pinned: AtomicBool,
+    /// The thread that registers the region holds this.
+    pub(super) registering: Mutex<()>,
+    /// A [`Reuse`], so that caches need no lock. It orders nothing.
+    reuse: AtomicU8,
     /// A card has been asked to receive into the region.
     has_received: AtomicBool,
     /// An adopted region has this, and does not use `pinning`.
@@ -103,8 +112,16 @@ impl Region {
     }
 
     fn at(base: NonNull<u8>, len: usize, adoption: Option<Mutex<Adoption>>) -> Self {
-        let (is_being_pinned, has_received) = Default::default();
-        Self { base, len, process: Process::this(), pinning: Mutex::default(), is_being_pinned, has_received, adoption }
+        Self {
+            base,
+            len,
+            process: Process::this(),
+            pinning: Mutex::default(),
+            registering: Mutex::default(),
+            reuse: AtomicU8::new(Reuse::Freely as u8),
+            has_received: AtomicBool::new(false),
+            adoption,
+        }
     }
 
     /// Makes `memory` a region until [`disown`](Self::disown) is called. Returns `None` if it is empty, or lies in a region.
@@ -133,14 +150,41 @@ impl Region {
         ARENA.get().lock().region_of(start..start + bytes.len()).cloned()
     }
 
-    /// A region in which nothing is lent or cached. Only its registration keeps such a region mapped.
-    pub(super) fn find_empty() -> Option<Arc<Self>> {
-        ARENA.get().lock().empty_regions().next().cloned()
+    /// The region that the policy names.
+    pub(super) fn chosen(choose: impl FnOnce(&Policy) -> Option<usize>) -> Option<Arc<Self>> {
+        let arena = ARENA.get().lock();
+        arena.regions.get(&choose(&arena.policy)?).cloned()
     }
 
-    /// How many such regions there are.
-    pub(super) fn count_empty() -> usize {
-        ARENA.get().lock().empty_regions().count()
+    /// Tells the policy of an event, and returns the region's state after it.
+    pub(super) fn tell(&self, event: impl FnOnce(&mut Policy, usize)) -> Option<State> {
+        let mut arena = ARENA.get().lock();
+        event(&mut arena.policy, self.address());
+        arena.follow_policy(self)
+    }
+
+    #[inline]
+    pub(super) fn reuse(&self) -> Reuse {
+        [Reuse::Freely, Reuse::Sparingly, Reuse::Never][usize::from(self.reuse.load(Relaxed))]
+    }
+
+    /// Keeps all pages in place until [`return_holes`](Self::return_holes). Returns `None` if the region's last run is gone.
+    pub(super) fn begin_pinning(&self, reason: Reason) -> Option<State> {
+        let mut pinning = self.pinning.lock();
+        pinning.keeps_pages = true;
+        self.tell(|policy, region| policy.on_pinning(region, reason))
+    }
+
+    /// Returns the free pages of a region that no device has, and then tells the policy of the `outcome`. No other thread may pin or
+    /// unpin the region meanwhile.
+    pub(super) fn return_holes(&self, outcome: fn(&mut Policy, usize)) {
+        self.tell(Policy::drain);
+        self.pinning.lock().keeps_pages = false;
+        for hole in with_policy(|policy| policy.holes_of(self.address())) {
+            // SAFETY: no run has the bytes, nothing is lent from a draining region, and this one has no registration.
+            unsafe { self.discard(hole.start - self.address(), hole.len()) };
+        }
+        self.tell(outcome);
     }
 
     /// Notes that a card will receive into the region. Returns true the first time, unless the region is for a single run.
@@ -157,7 +201,7 @@ impl Region {
         }
     }
 
-    fn address(&self) -> usize {
+    pub(super) fn address(&self) -> usize {
         self.base.addr().get()
     }
 
@@ -170,17 +214,6 @@ impl Region {
     /// All memory of the region, with the last page of a mapping.
     pub(super) fn memory(&self) -> NonNull<[u8]> {
         NonNull::slice_from_raw_parts(self.base, self.len + if self.adoption.is_some() { 0 } else { system_page() })
-    }
-
-    /// Takes the free runs of a region that has pages, but no registration. Dropping them returns their pages.
-    pub(super) fn take_free_runs(self: &Arc<Self>) -> Vec<Run> {
-        let mut arena = ARENA.get().lock();
-        let inside: Vec<_> = arena.free.within(self.address()..self.address() + self.len).collect();
-        inside.into_iter().filter(|free| arena.free.take(free)).map(|free| self.run(free)).collect()
-    }
-
-    fn run(self: &Arc<Self>, addresses: Range<usize>) -> Run {
-        Run { region: self.clone(), at: addresses.start - self.address(), len: addresses.len() }
     }
 
     /// Returns the whole pages of the system among `len` bytes from `at` on. They read as zeroes afterwards.
@@ -205,7 +238,7 @@ impl Drop for Region {
         if self.adoption.is_some() {
             return;
         }
-        // SAFETY: the mapping of `map`. Every run and the list of registered regions hold a reference, so nobody uses it.
+        // SAFETY: the mapping of `map`. Every run holds a reference, and so does the arena while the region is registered.
         let unmapped = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.memory().len()) };
         if let Err(error) = unmapped {
             // The kernel merges neighbouring mappings. Cutting one out takes another, and the process may have none left.
@@ -225,7 +258,7 @@ pub(crate) fn is_adopted(bytes: &[u8]) -> bool {
 pub(crate) fn is_registered(bytes: &[u8]) -> bool {
     Region::of(bytes).is_some_and(|region| match &region.adoption {
         Some(adoption) => adoption.lock().attempts.iter().any(|attempt| attempt.handle.is_some()),
-        None => !region.is_being_pinned.load(Relaxed) && region.pinning.lock().handle.is_some(),
+        None => region.reuse() == Reuse::Sparingly,
     })
 }
 
@@ -247,19 +280,16 @@ impl Run {
         if let Some(run) = ARENA.get().lock().take(len) {
             return Some(run);
         }
-        Self::in_new_region(len)
+        Self::in_new_region(len, Kind::of_run(len))
     }
 
     /// Maps a region, and takes its first `len` bytes, which are whole pages.
-    pub(super) fn in_new_region(len: usize) -> Option<Self> {
-        let size = if len <= SHARED_UP_TO { REGION } else { len.checked_next_multiple_of(system_page())? };
+    pub(super) fn in_new_region(len: usize, kind: Kind) -> Option<Self> {
+        let size = if kind == Kind::Shared { REGION } else { len.checked_next_multiple_of(system_page())? };
         let region = Arc::new(Region::map(size)?);
         let mut arena = ARENA.get().lock();
-        if len < size {
-            arena.free.give(region.address() + len..region.address() + size);
-        }
+        arena.policy.on_mapped(region.address()..region.address() + size, kind, len);
         arena.regions.insert(region.address(), region.clone());
-        arena.mapped += size;
         Some(Self { region, at: 0, len })
     }
 
@@ -297,25 +327,22 @@ impl Drop for Run {
         }
         // Nobody registers the region while its pages change.
         let pinning = self.region.pinning.lock();
-        let is_pinned = pinning.handle.is_some();
-        if !is_pinned {
+        if !pinning.keeps_pages {
             // SAFETY: the bytes are this run's, which ends here, and the region has no registration.
             unsafe { self.region.discard(self.at, self.len) };
         }
-        let mut arena = ARENA.get().lock();
-        let free = arena.free.give(self.address()..self.address() + self.len);
-        if free.len() == self.region.len && !is_pinned {
-            arena.free.take(&free);
-            arena.regions.remove(&self.region.address());
-            arena.mapped -= self.region.len;
-        }
+        self.region.tell(|policy, region| policy.give(region, self.address()..self.address() + self.len));
     }
 }
 
-/// Bytes of all regions that are not adopted, and of all runs.
-pub(super) fn usage() -> (usize, usize) {
-    let arena = ARENA.get().lock();
-    (arena.mapped, arena.mapped - arena.free.bytes())
+/// Bytes of all regions that are not adopted.
+pub(crate) fn usage() -> Usage {
+    with_policy(|policy| policy.usage())
+}
+
+/// Locks the arena. Events that change a region's state need [`Region::tell`].
+pub(super) fn with_policy<T>(call: impl FnOnce(&mut Policy) -> T) -> T {
+    call(&mut ARENA.get().lock().policy)
 }
 
 /// The regions of the process, and their free runs. Each operation takes logarithmic time.
@@ -323,9 +350,8 @@ pub(super) fn usage() -> (usize, usize) {
 struct Arena {
     /// By address.
     regions: BTreeMap<usize, Arc<Region>>,
-    /// The addresses of the free runs.
-    free: FreeRanges,
-    mapped: usize,
+    /// It knows those that are not adopted.
+    policy: Policy,
 }
 
 impl Arena {
@@ -334,16 +360,24 @@ impl Arena {
         (addresses.end <= region.address() + region.len).then_some(region)
     }
 
-    fn empty_regions(&self) -> impl Iterator<Item = &Arc<Region>> {
-        let long = self.free.at_least(SHARED_UP_TO + 1).rev().take(EMPTY_AMONG);
-        long.filter_map(|free| self.regions.get(&free.start).filter(|region| region.len == free.len()))
+    fn take(&mut self, len: usize) -> Option<Run> {
+        let start = self.policy.take(len)?;
+        let region = self.region_of(start..start + len).expect("a free run lies in a region").clone();
+        self.follow_policy(&region);
+        Some(Run { at: start - region.address(), region, len })
     }
 
-    /// Cuts a run from the shortest free one that is long enough.
-    fn take(&mut self, len: usize) -> Option<Run> {
-        let start = self.free.at_least(len).next()?.start;
-        let addresses = start..start + len;
-        self.free.take(&addresses);
-        Some(self.region_of(addresses.clone()).expect("a free run lies in a region").run(addresses))
+    fn follow_policy(&mut self, region: &Region) -> Option<State> {
+        let Some(state) = self.policy.state(region.address()) else {
+            self.regions.remove(&region.address());
+            return None;
+        };
+        let reuse = match state {
+            State::Open | State::Pinning | State::Refused => Reuse::Freely,
+            State::Pinned => Reuse::Sparingly,
+            State::Draining | State::Resting | State::Rested => Reuse::Never,
+        };
+        region.reuse.store(reuse as u8, Relaxed);
+        Some(state)
     }
 }

@@ -1,5 +1,6 @@
 //! The pool from the quota down to the pages.
 
+mod pinning;
 mod preparing;
 
 use std::{
@@ -13,8 +14,12 @@ use std::{
 
 use bytes::{Buf, Bytes};
 
-use super::{region::REGION, *};
-use crate::testkit::wait::{Wait, holds};
+use self::pinning::{is_pinned_for, pass};
+use super::*;
+use crate::{
+    proto::pinning::{Kind, PATIENCE, QUIET, REGION, Reason, Usage},
+    testkit::wait::{Wait, holds},
+};
 
 const PATIENTLY: Wait = Wait::up_to(Duration::from_secs(60));
 
@@ -174,7 +179,7 @@ fn buffers_of_many_threads_never_overlap_and_all_regions_go_back() {
         }
     });
     // The cache of the second pool is emptied while nobody uses the pool.
-    PATIENTLY.blocking("the memory is returned", || holds(region::usage() == (0, 0), region::usage));
+    PATIENTLY.blocking("the memory is returned", || holds(region::usage() == Usage::default(), region::usage));
 }
 
 /// A device that may pin two regions.
@@ -206,6 +211,7 @@ impl Registrar for Device {
 
 /// Registers as libibverbs does.
 #[cfg(not(miri))]
+#[derive(Clone)]
 struct HidesFromChildren;
 
 #[cfg(not(miri))]
@@ -233,7 +239,7 @@ fn a_forked_child_reads_what_has_arrived_in_a_registered_region() {
     let pool = without_classes(u64::MAX);
     pool.set_registrar(Arc::new(HidesFromChildren));
     let mut buf = pool.get(LARGE, Purpose::Receive).unwrap();
-    assert!(buf.registration().is_some());
+    assert!(is_pinned_for(&buf, &HidesFromChildren));
     buf.fill(7);
     let received = buf.freeze();
     // SAFETY: the child only reads memory, and ends.
@@ -242,83 +248,6 @@ fn a_forked_child_reads_what_has_arrived_in_a_registered_region() {
         unsafe { libc::_exit(i32::from(received.iter().any(|byte| *byte != 7))) }
     });
     assert_eq!(waitpid(Some(child), WaitOptions::empty()).unwrap().unwrap().1.exit_status(), Some(0));
-}
-
-#[test]
-fn kept_data_gives_up_its_registration_and_transfers_do_not() {
-    if !is_alone("kept_data_gives_up_its_registration_and_transfers_do_not") {
-        return;
-    }
-    let (pool, device) = (without_classes(u64::MAX), Arc::<Device>::default());
-    pool.set_registrar(device.clone());
-    let receive = || {
-        let mut buf = pool.get(REGION / 8, Purpose::Receive).unwrap();
-        assert!(buf.registration().is_some(), "kept data has used up what a transfer needs");
-        buf[0] = 7;
-        buf
-    };
-    let in_flight = receive();
-    let kept: Vec<_> = (1..80).map(|_| receive().freeze()).collect();
-    assert_eq!(device.registrations.load(SeqCst), 10, "one for each region");
-    let sending = pool.registration_of(&kept[78].slice(5..)).expect("the last region is registered");
-    assert!(pool.registration_of(&kept[0]).is_some(), "its region has a transfer in flight");
-    assert!(pool.registration_of(&kept[40]).is_none() && pool.registration_of(&[7; 100]).is_none());
-    assert!(pool.get(REGION, Purpose::Receive).unwrap().registration().is_none(), "both are in use");
-
-    // The device still has the pages of a registered region, so they must not be replaced.
-    let mut kept = kept.into_iter().skip(1).collect::<Vec<_>>();
-    assert_eq!(pool.get(REGION / 8, Purpose::Receive).unwrap()[0], 7);
-    let idle = || (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
-    idle();
-    assert_eq!(device.pinned.load(SeqCst), 2);
-    drop((in_flight, sending));
-    idle();
-    assert_eq!(device.pinned.load(SeqCst), 0);
-    assert_eq!(pool.get(REGION / 8, Purpose::Receive).unwrap()[0], 0, "free pages have gone back");
-    assert!(kept.drain(..).all(|bytes| bytes[0] == 7));
-    assert_eq!(region::usage(), (0, 0));
-}
-
-#[test]
-fn large_kept_data_is_registered_again_and_gives_way_to_buffers() {
-    if !is_alone("large_kept_data_is_registered_again_and_gives_way_to_buffers") {
-        return;
-    }
-    let (pool, device) = (without_classes(u64::MAX), Arc::<Device>::default());
-    pool.set_registrar(device.clone());
-    let receive = || Some(pool.get(REGION, Purpose::Receive).unwrap()).filter(|buf| buf.registration().is_some());
-    let kept: Vec<_> = (0..4).map(|_| receive().unwrap().freeze()).collect();
-    let busy = [receive().unwrap(), receive().unwrap()];
-    let quiet = || (0..registration::QUIET_TICKS).for_each(|_| registration::tick());
-    quiet();
-    assert!(pool.registration_of(&kept[0]).is_none(), "both are in use");
-    let _quiet = busy.map(PoolBuf::freeze);
-    quiet();
-    assert!(pool.registration_of(&kept[3][..REGION / 4]).is_none(), "a short part is copied");
-    assert!(kept[..3].iter().all(|value| pool.registration_of(value).is_some()));
-    let region = region::Region::of(&kept[3]).unwrap();
-    registration::tick();
-    assert!(pool.registration_of(&kept[1]).is_some() && pool.registration_of(&kept[2]).is_some());
-    assert!(registration::handle(&region, &*device, registration::Use::Buffer).is_some(), "kept data gives way");
-    let sending = pool.registration_of(&kept[0]).expect("one value displaces another");
-    registration::tick();
-    assert!(registration::handle(&region, &*device, registration::Use::Buffer).is_some());
-    assert!(pool.registration_of(&kept[1]).is_none(), "kept data has displaced a busy buffer");
-    drop(sending);
-}
-
-#[test]
-fn a_new_region_takes_the_place_of_empty_registered_ones() {
-    if !is_alone("a_new_region_takes_the_place_of_empty_registered_ones") {
-        return;
-    }
-    let (pool, device) = (Pool::new(&PoolConfig::default()), Arc::<Device>::default());
-    pool.set_registrar(device.clone());
-    for mib in [4, 8, 16, 32, 16, 4] {
-        let buf = pool.get(mib << 20, Purpose::Receive).unwrap();
-        assert!(buf.registration().is_some());
-        assert!(region::usage().0 <= (32 << 20) + PAGE && device.pinned.load(SeqCst) == 1, "{mib} MiB");
-    }
 }
 
 #[test]
@@ -392,8 +321,8 @@ fn an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_
     let is_registered = |by: &Device| matches!(adopted::find(&slice, by.clone()), adopted::Found::Registered(_));
     assert!(is_registered(&first) && !is_registered(&second), "a transfer does not wait");
     PATIENTLY.blocking("the second one is registered", || is_registered(&second));
-    (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
-    assert!(!Claim::default().unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
+    pass(PATIENCE);
+    assert!(!Claim::new().unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
     assert_eq!([&first, &second].map(|device| device.registrations.load(SeqCst)), [1, 1]);
     assert_eq!(drops.load(SeqCst), 0);
     drop(slice);
@@ -415,7 +344,7 @@ fn adopted_regions_displace_those_of_the_pool_and_a_failure_is_not_repeated_at_o
     }
     let (pool, device) = (without_classes(u64::MAX), Device::default());
     pool.set_registrar(Arc::new(device.clone()));
-    let receive = || Some(pool.get(REGION, Purpose::Receive).unwrap()).filter(|buf| buf.registration().is_some());
+    let receive = || Some(pool.get(REGION, Purpose::Receive).unwrap()).filter(|buf| is_pinned_for(buf, &device));
     let _kept = [receive().unwrap().freeze(), receive().unwrap().freeze()];
     let [first, second, third] = [(); 3].map(|()| MemoryRegion::new(PAGE).unwrap());
     let finish_jobs = || {

@@ -5,7 +5,8 @@ use std::{
     ops::{Bound, Range},
 };
 
-use super::{PAGE, free::FreeRanges};
+use super::PAGE;
+use crate::proto::free::FreeRanges;
 
 /// What a request asks for.
 #[derive(Debug, Clone)]

@@ -276,7 +276,7 @@ impl Worker {
     /// Returns true if sending `bytes` by rendezvous will probably take neither a copy nor a registration of their own.
     pub(crate) fn sends_in_place(&self, bytes: &[u8]) -> bool {
         let Some(registry) = self.context().registry() else { return true };
-        if self.pool.as_ref().is_some_and(|pool| pool.would_register(bytes)) {
+        if crate::memory::Pool::would_register(bytes, &registry) {
             return true;
         }
 

@@ -20,7 +20,7 @@ use rustix::process::{Resource, getrlimit};
 use super::{conf, lanes, ports::States, queues::QueueSize};
 use crate::{
     config::Lanes,
-    memory::locked::Budget,
+    memory::{cgroup, locked::Budget},
     proto::shares::{Buffers, Lengths, Resources},
 };
 
@@ -203,25 +203,10 @@ fn expected_ports(root: &Path, devices: &str) -> Option<u64> {
 
 /// The least of the machine's memory and the limits of the process's cgroup and its ancestors, bytes.
 fn memory_limit(root: &Path) -> Option<u64> {
-    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
-    let mut limits = Vec::new();
-
-    let machine = read(Path::new("proc/meminfo"));
+    let machine = std::fs::read_to_string(root.join("proc/meminfo")).unwrap_or_default();
     let kib =
         machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok());
-    limits.extend(kib.map(|kib| kib << 10));
-
-    for line in read(Path::new("proc/self/cgroup")).lines() {
-        let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", group] => ("sys/fs/cgroup", group, "memory.max"),
-            [_, "memory", group] => ("sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
-            _ => continue,
-        };
-        for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            limits.extend(read(&Path::new(mount).join(group).join(file)).trim().parse::<u64>().ok());
-        }
-    }
-    limits.into_iter().min()
+    kib.map(|kib| kib << 10).into_iter().chain(cgroup::limit(root)).min()
 }
 
 #[cfg(test)]

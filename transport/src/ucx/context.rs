@@ -529,6 +529,7 @@ fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, eac
     (devices > 0).then(|| Needs {
         pins: devices * each,
         worker_size: queues.worker_size(interfaces.clone()) * each,
+        worker_memory: queues.worker_size(interfaces.clone()),
         costs: queues.costs(interfaces, each, pairs),
         for_eager: !queues.copy_eager_messages(),
         pins_targets: !ucx.at_least(1, 14),

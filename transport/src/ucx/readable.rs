@@ -99,7 +99,9 @@ impl Devices<'_> {
         let mut staging = waited.as_mut().and_then(|wait| wait.staging.take());
         if staging.is_none() && mode == Mode::Rendezvous {
             staging = self.pool.and_then(|pool| pool.get_for_staging(payload.as_slice().len()));
-            if let Some(preparation) = staging.as_ref().and_then(|buf| buf.prepare_to_send(|| self.waker())) {
+            if let Some(preparation) =
+                staging.as_ref().and_then(|buf| buf.prepare_to_send(self.registry, || self.waker()))
+            {
                 return Readable::Later(Wait { preparation, staging }, payload);
             }
         }
@@ -113,8 +115,8 @@ impl Devices<'_> {
     /// Has the payload's own region registered, if that is due.
     fn prepare(&self, payload: &Payload) -> Option<Preparation> {
         match payload {
-            Payload::Pool(buf) => buf.prepare_to_send(|| self.waker()),
-            Payload::Bytes(bytes) => self.pool?.prepare_to_send(bytes, || self.waker()),
+            Payload::Pool(buf) => buf.prepare_to_send(self.registry, || self.waker()),
+            Payload::Bytes(bytes) => Pool::prepare_to_send(bytes, self.registry, || self.waker()),
         }
     }
 

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Memory outside of any region is copied through the pool up to this many bytes, and registered for its transfer above. By UCX's
 /// estimates, both take about as long for each byte. A registration also has a fixed cost, and a copy needs a second buffer.
-const COPIED_UP_TO: usize = 4 << 20;
+pub(super) const COPIED_UP_TO: usize = 4 << 20;
 
 /// What a context has to register memory for.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +36,8 @@ pub(super) struct Needs {
     pub(super) pins: u64,
     /// The bytes that a worker pins.
     pub(super) worker_size: u64,
+    /// The same, if memory that is pinned twice counts once.
+    pub(super) worker_memory: u64,
     /// What its connections add. `None` without RC.
     pub(super) costs: Option<Costs>,
     /// True if UCX may register the payload of an eager message.
@@ -93,23 +95,11 @@ impl Registry {
     /// # Errors
     /// [`ErrorKind::Limit`] if the budget has no room for it.
     pub(super) fn reserve_worker(&self, purpose: Use) -> Result<Option<Charge>, Error> {
-        self.budget.inspect(|budget| budget.note_pinned(locked::pinned()));
-        self.reserve(purpose, self.needs.worker_size)
-    }
-
-    /// Does the same for the share of a connection.
-    pub(super) fn reserve_share(&self, bytes: u64) -> Result<Option<Charge>, Error> {
-        self.reserve(Use::Connections, bytes)
-    }
-
-    /// Does the same for a connection that overbooks its worker. This cannot fail.
-    pub(super) fn overdraw(&self, bytes: u64) -> Option<Charge> {
-        self.reserve(Use::Overdraft, bytes).unwrap_or_else(|_| Some(self.budget?.overdraw(bytes)))
-    }
-
-    fn reserve(&self, purpose: Use, bytes: u64) -> Result<Option<Charge>, Error> {
         let Some(budget) = self.budget else { return Ok(None) };
-        let mut claim = memory::Claim::default();
+        budget.note_pinned(locked::pinned());
+
+        let bytes = self.needs.worker_size;
+        let mut claim = memory::Claim::new();
         loop {
             match budget.charge(purpose, bytes) {
                 None if budget.could_fit(purpose, bytes) && claim.unpin_oldest() => {}
@@ -117,6 +107,22 @@ impl Registry {
                 charge => return Ok(charge),
             }
         }
+    }
+
+    /// Does the same for the share of a connection. Dispatchers call this, so another thread makes the room afterwards.
+    pub(super) fn reserve_share(&self, bytes: u64) -> Result<Option<Charge>, Error> {
+        let Some(budget) = self.budget else { return Ok(None) };
+        let charge = budget.charge_ahead(Use::Connections, bytes, memory::usage().pinned as u64);
+        make_room(budget);
+        charge.map(Some).ok_or_else(|| Error::new(ErrorKind::Limit, budget.lack(Use::Connections, bytes)))
+    }
+
+    /// Does the same for a connection that overbooks its worker. This cannot fail.
+    pub(super) fn overdraw(&self, bytes: u64) -> Option<Charge> {
+        let budget = self.budget?;
+        let charge = budget.overdraw(bytes);
+        make_room(budget);
+        Some(charge)
     }
 
     /// Chooses the cheapest way for `bytes` that is possible now. `region` is the registration of their region, if they are pool
@@ -180,28 +186,10 @@ impl Registry {
         }
     }
 
-    /// If another context has registered the region, this one does so too. Returns `None` if that fails.
+    /// Returns `None` if another context has registered the region, and this one has not [joined](Registrar::join) it.
     fn in_region(&'static self, region: Handle) -> Option<Access> {
         let registration = region.downcast_ref::<Registration>()?;
-        if registration.first.is_of(&self.mapper) {
-            let (memh, key) = registration.first.handles();
-            return Some(Access::Region { memh, key, _region: region });
-        }
-
-        let mut others = registration.others.lock();
-        let (memh, key) = match others.iter().find(|mapping| mapping.is_of(&self.mapper)) {
-            Some(mapping) => mapping.handles(),
-            None if self.is_paused() => return None,
-            None => {
-                let memory = registration.memory;
-                let mapping = fork::register_inheritable(memory, || self.map(memory, Use::Region))?;
-                let handles = mapping.handles();
-                others.push(mapping);
-                handles
-            }
-        };
-        drop(others);
-
+        let (memh, key) = registration.handles(&self.mapper)?;
         Some(Access::Region { memh, key, _region: region })
     }
 
@@ -286,15 +274,49 @@ impl Registry {
     }
 }
 
+fn make_room(budget: &'static Budget) {
+    if budget.is_exceeded() && memory::usage().pinned > 0 {
+        memory::unpin_while(|| budget.is_exceeded());
+    }
+}
+
 impl Registrar for &'static Registry {
     /// This ignores [`PAUSE`]. The pool has pauses of its own, and may have just unpinned another region.
     fn register(&self, memory: NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
         let first = self.map(memory, Use::Region)?;
-        Some(Box::new(Registration { memory, first, others: Mutex::default() }))
+        Some(Box::new(Registration {
+            memory,
+            first,
+            others: Mutex::default(),
+            joining: Mutex::default(),
+            refused: Mutex::default(),
+        }))
     }
 
     fn id(&self) -> usize {
         ptr::from_ref::<Registry>(self).addr()
+    }
+
+    fn must_join(&self, region: &Handle) -> bool {
+        region.downcast_ref::<Registration>().is_some_and(|registration| {
+            registration.handles(&self.mapper).is_none()
+                && registration.refused.lock().is_none_or(|at| at.elapsed() >= PAUSE)
+                && !self.is_paused()
+        })
+    }
+
+    fn join(&self, region: &Handle) {
+        let Some(registration) = region.downcast_ref::<Registration>() else { return };
+        let _joining = registration.joining.lock();
+        if !self.must_join(region) {
+            return;
+        }
+
+        let memory = registration.memory;
+        match fork::register_inheritable(memory, || self.map(memory, Use::Region)) {
+            Some(mapping) => registration.others.lock().push(mapping),
+            None => *registration.refused.lock() = Some(Instant::now()),
+        }
     }
 }
 
@@ -302,8 +324,22 @@ impl Registrar for &'static Registry {
 struct Registration {
     memory: NonNull<[u8]>,
     first: Mapping,
-    /// A pool asks only one context to register its regions. These are the mappings of other contexts that have used this one.
+    /// The mappings of other contexts that have used the region.
     others: Mutex<Vec<Mapping>>,
+    /// The thread that adds one holds this.
+    joining: Mutex<()>,
+    /// When that last failed.
+    refused: Mutex<Option<Instant>>,
+}
+
+impl Registration {
+    #[inline]
+    fn handles(&self, mapper: &Mapper) -> Option<(ucx_sys::ucp_mem_h, Option<NonNull<[u8]>>)> {
+        if self.first.is_of(mapper) {
+            return Some(self.first.handles());
+        }
+        self.others.lock().iter().find(|mapping| mapping.is_of(mapper)).map(Mapping::handles)
+    }
 }
 
 // SAFETY: the address is only passed to UCX, and the region stays mapped for as long as this value lives.
@@ -331,14 +367,22 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs =
-            Needs { pins: 2, worker_size: 0, costs: None, for_eager: true, pins_targets: true, reads_directly: false };
+        let needs = Needs {
+            pins: 2,
+            worker_size: 0,
+            worker_memory: 0,
+            costs: None,
+            for_eager: true,
+            pins_targets: true,
+            reads_directly: false,
+        };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))
     }
 
     fn memh(by: &'static Registry, region: &Handle) -> Option<ucx_sys::ucp_mem_h> {
+        by.join(region);
         let Access::Region { memh, .. } = by.in_region(region.clone())? else { panic!("it is a region") };
         Some(memh)
     }
@@ -354,6 +398,7 @@ mod tests {
             let regions: Vec<_> = memory.chunks(1 << 20).map_while(register).collect();
             assert_eq!(regions.len(), 3, "7 MiB are for transfers");
 
+            assert!(second.in_region(regions[0].clone()).is_none(), "a dispatcher has registered it");
             let added = memh(second, &regions[0]).expect("room for one region");
             assert_ne!(memh(first, &regions[0]).expect("it is registered"), added);
             assert_eq!(memh(second, &regions[0]), Some(added));

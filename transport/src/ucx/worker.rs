@@ -37,7 +37,7 @@ use super::{
 use crate::{
     error::Error,
     memory::{
-        Pool,
+        Pool, WorkerMemory,
         locked::{Charge, Use},
     },
 };
@@ -130,6 +130,7 @@ pub(super) struct Core {
     pub(super) reservations: Option<RefCell<Reservations>>,
     /// The worker's locked memory. A parked worker never returns it.
     _locked: Option<Charge>,
+    _memory: Option<WorkerMemory>,
     _ports: OpenPorts,
 }
 
@@ -198,6 +199,7 @@ impl Worker {
             closing: Cell::new(0),
             reservations: context.registry().and_then(Reservations::new).map(RefCell::new),
             _locked: locked,
+            _memory: context.registry().map(|registry| WorkerMemory::new(registry.needs.worker_memory)),
             _ports: OpenPorts::new(context.scope.ports().len()),
         });
         let core = NonNull::from(Box::leak(core));

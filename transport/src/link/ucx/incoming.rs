@@ -10,7 +10,13 @@ use crate::{
         io::Io,
         receive::{self, Placed, Supply},
         ucx::workers::{UcxOp, gone},
-        ucx::{UcxLink, parts::Remote, reads::Read, start_fetch, unprepared::Fetch},
+        ucx::{
+            UcxLink,
+            parts::Remote,
+            reads::Read,
+            start_fetch,
+            unprepared::{Fetch, Transfer},
+        },
     },
     memory::{keep, small},
     proto::{
@@ -138,7 +144,7 @@ impl UcxLink {
         }
         core.shared.counters.rendezvous_received.add(1);
         match self.parts.of(frame.seq) {
-            Some(body) => body.next(frame.seq, part, first.into()).and_then(|read| self.read(io, read)),
+            Some(body) => body.next(frame.seq, part, first.into()).and_then(|read| self.read(core, io, read)),
             // The body was refused. UCX does not tell the sender so.
             None => io.worker_of(self.ep).map(|worker| worker.refuse(first)).ok_or_else(gone),
         }
@@ -249,29 +255,50 @@ impl UcxLink {
 
         self.fetches += 1;
         self.fetching_bytes += fetch.target.pool_buffer().map_or(0, |buf| buf.len() as u64);
-        let has_devices = io.worker_of(self.ep).is_some_and(|worker| worker.context().registry().is_some());
-        let ready = if has_devices { self.unprepared.filter(core, fetch) } else { Some(fetch) };
-        ready.map_or(Ok(()), |fetch| self.fetch_now(io, fetch))
+        let ready = match io.worker_of(self.ep) {
+            Some(worker) => self.unprepared.filter(core, worker, fetch),
+            None => Some(fetch),
+        };
+        ready.map_or(Ok(()), |fetch| self.fetch_now(core, io, fetch))
     }
 
     /// Starts the fetches whose targets have been registered meanwhile.
     #[cold]
-    pub(super) fn fetch_prepared(&mut self, io: &mut Io) -> Result<()> {
-        self.unprepared.take_ready().into_iter().try_for_each(|(_preparation, fetch)| self.fetch_now(io, fetch))
+    pub(super) fn fetch_prepared(&mut self, core: &ConnCore, io: &mut Io) -> Result<()> {
+        for (wait, transfer) in self.unprepared.take_ready() {
+            let _preparation = wait.finish();
+            match transfer {
+                Transfer::Fetch(fetch) => self.fetch_now(core, io, fetch)?,
+                Transfer::Read(read) => {
+                    let admitted = self.reads.admit(read);
+                    self.start_read(io, admitted)?;
+                }
+            }
+        }
+        Ok(())
     }
 
-    fn fetch_now(&mut self, io: &mut Io, Fetch { seq, data, target, op }: Fetch) -> Result<()> {
+    fn fetch_now(&mut self, core: &ConnCore, io: &mut Io, Fetch { seq, data, target, op }: Fetch) -> Result<()> {
         if !data.is_whole() || (target.is_list() && data.len > 0) {
-            return self.parts.begin(seq, data, target, op).and_then(|read| self.read(io, read));
+            return self.parts.begin(seq, data, target, op).and_then(|read| self.read(core, io, read));
         }
         let buf = target.into_buffer().unwrap_or_else(|| Vec::new().into());
-        self.read(io, Read::Whole { source: data.first, buf, op })
+        self.read(core, io, Read::Whole { source: data.first, buf, op })
     }
 
-    /// Starts a read as soon as the connection's share has room for it.
+    /// Starts a read as soon as the connection's share has room for it, and its memory is registered.
     #[inline]
-    fn read(&mut self, io: &mut Io, read: Read) -> Result<()> {
-        match self.reads.admit(read) {
+    fn read(&mut self, core: &ConnCore, io: &mut Io, read: Read) -> Result<()> {
+        let ready = match (self.reads.admit(read), io.worker_of(self.ep)) {
+            (Some(read), Some(worker)) => self.unprepared.filter_read(core, worker, read),
+            (admitted, _) => admitted,
+        };
+        self.start_read(io, ready)
+    }
+
+    #[inline]
+    fn start_read(&mut self, io: &mut Io, read: Option<Read>) -> Result<()> {
+        match read {
             None => return Ok(()),
             Some(Read::Whole { source, buf, op }) => start_fetch(io, self.ep, source, buf, op)?,
             Some(Read::Part { source, window, connection, seq }) => {
@@ -289,8 +316,8 @@ impl UcxLink {
 
     /// Notes the end of a read, and starts the next one.
     #[inline]
-    pub(crate) fn on_read_ended(&mut self, io: &mut Io, has_failed: bool) -> Result<()> {
-        self.reads.on_ended(has_failed).map_or(Ok(()), |next| self.read(io, next))
+    pub(crate) fn on_read_ended(&mut self, core: &ConnCore, io: &mut Io, has_failed: bool) -> Result<()> {
+        self.reads.on_ended(has_failed).map_or(Ok(()), |next| self.read(core, io, next))
     }
 
     pub(super) fn refuse(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, body: Held) -> Result<()> {

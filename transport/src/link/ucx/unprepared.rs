@@ -5,9 +5,9 @@ use crate::{
     buffer::Target,
     link::{
         core::ConnCore,
-        ucx::{parts::Remote, workers::UcxOp},
+        ucx::{parts::Remote, reads::Read, workers::UcxOp},
     },
-    memory::Preparation,
+    ucx::{FetchWait, Worker},
 };
 
 /// A fetch that has its memory. It counts as one fetch of its connection.
@@ -19,28 +19,44 @@ pub(super) struct Fetch {
     pub(super) op: UcxOp,
 }
 
-/// The fetches of one connection that wait, oldest first. Each is a send in progress at the peer, and has taken its credit.
+pub(super) enum Transfer {
+    /// It waits for its own buffer.
+    Fetch(Fetch),
+    /// It waits for one buffer of a list, or for one that it is copied through.
+    Read(Read),
+}
+
+/// The transfers of one connection that wait, oldest first. Each is a send in progress at the peer, and has taken its credit.
 #[derive(Default)]
-pub(super) struct Unprepared(Vec<(Preparation, Fetch)>);
+pub(super) struct Unprepared(Vec<(FetchWait, Transfer)>);
 
 impl Unprepared {
     /// Keeps a fetch whose memory is not registered yet, and returns any other. The connection is served when that has changed.
-    pub(super) fn filter(&mut self, core: &ConnCore, fetch: Fetch) -> Option<Fetch> {
-        let waker = || {
-            let connection = core.shared.clone();
-            move || connection.announce()
-        };
-        let Some(preparation) = fetch.target.pool_buffer().and_then(|buf| buf.prepare(waker)) else {
+    pub(super) fn filter(&mut self, core: &ConnCore, worker: &Worker, fetch: Fetch) -> Option<Fetch> {
+        let Some(wait) = fetch.target.pool_buffer().and_then(|buf| worker.prepare_target(buf, || core.waker())) else {
             return Some(fetch);
         };
 
-        self.0.push((preparation, fetch));
+        self.0.push((wait, Transfer::Fetch(fetch)));
         None
     }
 
-    /// Takes the fetches that can start. Each must do so before its preparation is dropped.
-    pub(super) fn take_ready(&mut self) -> Vec<(Preparation, Fetch)> {
-        let (ready, waiting) = self.0.drain(..).partition(|(preparation, _)| preparation.is_done());
+    /// Does the same with a read.
+    #[inline]
+    pub(super) fn filter_read(&mut self, core: &ConnCore, worker: &Worker, mut read: Read) -> Option<Read> {
+        let wait = match &mut read {
+            Read::Whole { source, buf, .. } => worker.prepare_copy(buf, source.len(), || core.waker()),
+            Read::Part { window, .. } => worker.prepare_window(window, || core.waker()),
+        };
+        let Some(wait) = wait else { return Some(read) };
+
+        self.0.push((wait, Transfer::Read(read)));
+        None
+    }
+
+    /// Takes the transfers that can start.
+    pub(super) fn take_ready(&mut self) -> Vec<(FetchWait, Transfer)> {
+        let (ready, waiting) = self.0.drain(..).partition(|(wait, _)| wait.is_over());
         self.0 = waiting;
         ready
     }
@@ -49,8 +65,12 @@ impl Unprepared {
         self.0.is_empty()
     }
 
-    /// Gives up all fetches, and tells those who wait for them.
+    /// Gives up all transfers, and tells those who wait for them.
     pub(super) fn fail(&mut self, error: &Error) {
-        self.0.drain(..).for_each(|(_, mut fetch)| fetch.op.fail(error));
+        for (_, transfer) in self.0.drain(..) {
+            if let Transfer::Fetch(Fetch { mut op, .. }) | Transfer::Read(Read::Whole { mut op, .. }) = transfer {
+                op.fail(error);
+            }
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::{sync::mpsc, thread::ThreadId};
 use super::*;
 
 /// A device that may pin so many regions, and refuses the thread that stands for a dispatcher.
+#[derive(Clone)]
 struct Card {
     most: usize,
     dispatcher: ThreadId,
@@ -23,16 +24,17 @@ impl Registrar for Card {
     }
 }
 
-fn pool_on_card(most: usize) -> (Pool, Arc<AtomicUsize>) {
-    let (pool, pinned) = (without_classes(u64::MAX), Arc::<AtomicUsize>::default());
-    pool.set_registrar(Arc::new(Card { most, dispatcher: std::thread::current().id(), pinned: pinned.clone() }));
-    (pool, pinned)
+fn pool_on_card(most: usize) -> (Pool, Card) {
+    let card = Card { most, dispatcher: std::thread::current().id(), pinned: Arc::default() };
+    let pool = without_classes(u64::MAX);
+    pool.set_registrar(Arc::new(card.clone()));
+    (pool, card)
 }
 
 /// Takes a quarter of a region, as a dispatcher would. Returns the buffer, and true if it has had to wait.
-fn receive(pool: &Pool) -> (PoolBuf, bool) {
+fn receive(pool: &Pool, card: &Card) -> (PoolBuf, bool) {
     let (buf, (woken, wake_ups)) = (pool.get(REGION / 4, Purpose::Receive).unwrap(), mpsc::channel());
-    let preparation = buf.prepare(|| move || woken.send(()).unwrap());
+    let preparation = buf.prepare(card.clone(), || move || woken.send(()).unwrap());
     if let Some(preparation) = &preparation {
         wake_ups.recv().unwrap();
         assert!(preparation.is_done());
@@ -46,9 +48,11 @@ fn a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them() {
     if !is_alone("preparing::a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them") {
         return;
     }
-    let ((pool, pinned), mut kept) = (pool_on_card(usize::MAX), Vec::new());
+    let (pool, card) = pool_on_card(usize::MAX);
+    let pinned = &card.pinned;
+    let mut kept = Vec::new();
     let mut fill_region = || {
-        let (buffers, waits): (Vec<_>, Vec<_>) = (0..4).map(|_| receive(&pool)).unzip();
+        let (buffers, waits): (Vec<_>, Vec<_>) = (0..4).map(|_| receive(&pool, &card)).unzip();
         kept.extend(buffers.into_iter().map(PoolBuf::freeze));
         waits
     };
@@ -58,14 +62,17 @@ fn a_growing_store_finds_its_regions_prepared_and_an_idle_one_returns_them() {
 
     fill_region();
     for _ in 0..10 {
-        PATIENTLY.blocking("a spare region", || region::Region::count_empty() > 0 && prepare::is_idle());
+        PATIENTLY.blocking("a spare region", || {
+            region::with_policy(|policy| policy.count_spare()) > 0 && prepare::is_idle()
+        });
         assert_eq!(fill_region(), [false; 4]);
     }
     PATIENTLY.blocking("the last spare region", prepare::is_idle);
     assert!((14..=15).contains(&pinned.load(SeqCst)), "{pinned:?} regions for 13");
 
-    (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
-    PATIENTLY.blocking("only the kept data is left", || (pinned.load(SeqCst), region::usage().0) == (0, 13 * REGION));
+    pass(PATIENCE);
+    PATIENTLY
+        .blocking("only the kept data is left", || (pinned.load(SeqCst), region::usage().mapped) == (13, 13 * REGION));
 }
 
 #[test]
@@ -73,15 +80,15 @@ fn spare_regions_leave_a_small_budget_to_transfers() {
     if !is_alone("preparing::spare_regions_leave_a_small_budget_to_transfers") {
         return;
     }
-    let (pool, _) = pool_on_card(1);
+    let (pool, card) = pool_on_card(1);
     let keep = |_| {
-        let (buf, _) = receive(&pool);
+        let (buf, _) = receive(&pool, &card);
         assert!(buf.registration().is_some());
         PATIENTLY.blocking("the attempts to add spare regions", prepare::is_idle);
         buf.freeze()
     };
     let kept: Vec<_> = (0..40).map(keep).collect();
-    assert_eq!(region::usage().0, kept.len() * REGION / 4, "a spare region without a registration is unmapped");
+    assert_eq!(region::usage().mapped, kept.len() * REGION / 4, "a spare region without a registration is unmapped");
 }
 
 /// How long a thread gets to do what it must not do.
@@ -104,11 +111,11 @@ impl Registrar for Slow {
 }
 
 fn new_regions<const N: usize>() -> [region::Run; N] {
-    std::array::from_fn(|_| region::Run::in_new_region(REGION).unwrap())
+    std::array::from_fn(|_| region::Run::in_new_region(REGION, Kind::Shared).unwrap())
 }
 
 fn register(run: &region::Run, device: &Device) -> Option<region::Handle> {
-    registration::handle(run.region(), device, registration::Use::Buffer)
+    registration::pin(run.region(), device, Reason::New, false)
 }
 
 #[test]
@@ -138,7 +145,7 @@ fn a_spare_region_waits_until_a_claim_has_ended() {
     register(&old, &device).unwrap();
 
     std::thread::scope(|scope| {
-        let mut claim = Claim::default();
+        let mut claim = Claim::new();
         assert!(claim.unpin_oldest());
         scope.spawn(|| registration::add_spare(spare.region(), &device));
         std::thread::sleep(OPPORTUNITY);
@@ -152,7 +159,7 @@ fn a_region_gives_way_while_the_thread_that_prepared_it_is_preempted() {
     if !is_alone("preparing::a_region_gives_way_while_the_thread_that_prepared_it_is_preempted") {
         return;
     }
-    let (pool, _) = pool_on_card(1);
+    let (pool, card) = pool_on_card(1);
     let buf = pool.get(REGION / 4, Purpose::Receive).unwrap();
 
     let (woken, wake_ups) = mpsc::channel();
@@ -161,10 +168,10 @@ fn a_region_gives_way_while_the_thread_that_prepared_it_is_preempted() {
         woken.send(()).unwrap();
         _ = resumed.recv();
     };
-    let preparation = buf.prepare(|| wake);
+    let preparation = buf.prepare(card.clone(), || wake);
     wake_ups.recv().unwrap();
 
-    assert!(!Claim::default().unpin_oldest(), "the body has yet to arrive");
+    assert!(!Claim::new().unpin_oldest(), "the body has yet to arrive");
     drop(preparation);
-    assert!(Claim::default().unpin_oldest());
+    assert!(Claim::new().unpin_oldest());
 }

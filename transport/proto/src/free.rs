@@ -6,8 +6,8 @@ use std::{
 };
 
 /// Ranges of which no two touch. Each change takes logarithmic time.
-#[derive(Default)]
-pub(super) struct FreeRanges {
+#[derive(Debug, Default)]
+pub struct FreeRanges {
     /// Start and length of each range, and the same the other way round.
     by_start: BTreeMap<usize, usize>,
     by_length: BTreeSet<(usize, usize)>,
@@ -16,22 +16,22 @@ pub(super) struct FreeRanges {
 
 impl FreeRanges {
     /// The sum of all lengths.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// The ranges of at least `len` bytes, shortest first.
-    pub(super) fn at_least(&self, len: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
+    pub fn at_least(&self, len: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
         self.by_length.range((len, 0)..).map(|(len, start)| *start..start + len)
     }
 
     /// The ranges that begin within `bounds`.
-    pub(super) fn within(&self, bounds: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+    pub fn within(&self, bounds: Range<usize>) -> impl Iterator<Item = Range<usize>> {
         self.by_start.range(bounds).map(|(start, len)| *start..start + len)
     }
 
     /// Removes `range`, which is not empty. Returns `false`, and changes nothing, unless all of it is free.
-    pub(super) fn take(&mut self, range: &Range<usize>) -> bool {
+    pub fn take(&mut self, range: &Range<usize>) -> bool {
         let Some(free) = self.last_from(range.start).filter(|free| range.end <= free.end) else { return false };
         self.remove(&free);
         self.insert(free.start..range.start);
@@ -40,7 +40,7 @@ impl FreeRanges {
     }
 
     /// Adds `range`, of which nothing is free, and joins it with its neighbours. Returns the result.
-    pub(super) fn give(&mut self, mut range: Range<usize>) -> Range<usize> {
+    pub fn give(&mut self, mut range: Range<usize>) -> Range<usize> {
         if let Some(after) = self.last_from(range.end).filter(|free| free.start == range.end) {
             self.remove(&after);
             range.end = after.end;
