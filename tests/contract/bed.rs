@@ -10,7 +10,7 @@ pub(crate) use testkit::{
     backends::{Backend, Carrier},
     bed::{Bed, patient},
 };
-use ucrpc_transport::{ClusterKey, ConnectionConfig, DispatcherConfig, Lanes, Tls};
+use ucrpc_transport::{ClusterKey, ConnectionConfig, DispatcherConfig, Lanes, ListenConfig, Tls};
 
 /// All transports that need no special hardware. With `auto` the two sides negotiate UCX, with `auto-shm` shared
 /// memory, and with `auto-none` they fall back to TCP.
@@ -58,6 +58,16 @@ pub fn bed_with(backend: &'static Backend, server: &DispatcherConfig, client: &D
 pub fn mutual(authority: &Authority, name: &str) -> Tls {
     let own = authority.issue(&[name]);
     Tls::from_pem(own.certificate, own.key).and_then(|tls| tls.trust_pem(authority.pem())).expect("a certificate")
+}
+
+/// The default configuration, for a case that is not about deadlines. Starting UCX over verbs takes seconds on a busy machine.
+pub fn dialling(bed: &Bed) -> ConnectionConfig {
+    patient_over_verbs(bed, ConnectionConfig::default())
+}
+
+/// The same for a listener.
+pub fn listening(bed: &Bed) -> ListenConfig {
+    ListenConfig::default().connection(dialling(bed))
 }
 
 /// A configuration with longer deadlines, if the backend runs in an emulated guest.

@@ -8,7 +8,7 @@ use ucrpc_transport::{Announcement, Body, Connection, ConnectionConfig, Frame, R
 
 use super::Case;
 use crate::{
-    bed::Bed,
+    bed::{Bed, dialling},
     tools::{block_for, block_on, check_numbered, numbered, poll_times, scaled},
 };
 
@@ -34,7 +34,7 @@ fn pause(rng: &mut Rng) {
 }
 
 fn drop_connecting(bed: &Bed) {
-    let config = ConnectionConfig::default().linger(Duration::from_millis(500));
+    let config = dialling(bed).linger(Duration::from_millis(500));
     let mut listener = bed.listen_as(&config);
     let mut rng = Rng::with_seed(1);
     let (rounds, mut opened) = (scaled(60, 150), 0);
@@ -65,7 +65,7 @@ fn drop_connecting(bed: &Bed) {
 }
 
 fn drop_accept(bed: &Bed) {
-    let config = ConnectionConfig::default();
+    let config = dialling(bed);
     let mut listener = bed.listen_as(&config);
     let mut rng = Rng::with_seed(2);
     for _ in 0..30 {

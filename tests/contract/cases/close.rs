@@ -11,7 +11,7 @@ use ucrpc_transport::{ConnectionConfig, ErrorKind, Frame, SendError, Sent};
 
 use super::Case;
 use crate::{
-    bed::{Bed, new_bed},
+    bed::{Bed, dialling, new_bed},
     tools::{block_for, block_on, check_numbered, numbered, random_bytes},
 };
 
@@ -268,7 +268,7 @@ fn shutdown_with_data_in_flight(bed: &Bed) {
 /// The server sends something and closes before the client looks at its connection. That opened, all the same.
 fn close_before_the_client_looks(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
-    let connecting = bed.connect(listener.local_address(), ConnectionConfig::default());
+    let connecting = bed.connect(listener.local_address(), dialling(bed));
     let server = listener.blocking_accept().unwrap();
     server.try_send(&b"the time"[..]).unwrap();
     // The client has answered the goodbye.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, ListenConfig, SendError};
+use ucrpc_transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, SendError};
 
 use super::Case;
 use crate::{
-    bed::{Bed, bed_with},
+    bed::{Bed, bed_with, dialling, listening},
     tools::{Sum, block_for, block_on, exchange, random_bytes, while_paused},
 };
 
@@ -59,7 +59,7 @@ fn limits_are_agreed(bed: &Bed) {
 fn too_large_before_open(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default().max_message(10_000));
     let (client, tracked) = while_paused(&bed.client, || {
-        let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+        let client = bed.client.connect(listener.local_address(), dialling(bed)).into_connection();
         let tracked = client.send_tracked(vec![1; 20_000]);
         (client, tracked)
     });
@@ -94,8 +94,8 @@ fn too_many_connections(bed: &Bed) {
 /// Nobody accepts, so the queue fills up to its limit, and later clients wait or are refused. After that, accepting
 /// works again.
 fn accept_queue(bed: &Bed) {
-    let mut listener = bed.listen(ListenConfig::default().accept_queue(3));
-    let dial = || bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+    let mut listener = bed.listen(listening(bed).accept_queue(3));
+    let dial = || bed.client.connect(listener.local_address(), dialling(bed)).into_connection();
     let clients: Vec<_> = (0..12).map(|_| dial()).collect();
     crate::tools::eventually("the queue is full", || clients.iter().filter(|c| c.is_open()).count() >= 3);
     // Sockets wait in the kernel's queue. `mem://` has none, and refuses the client.

@@ -15,7 +15,7 @@ use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Lis
 
 use super::Case;
 use crate::{
-    bed::{Bed, patient_over_verbs},
+    bed::{Bed, dialling, listening, patient_over_verbs},
     tools::{Holdings, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
 };
 
@@ -38,8 +38,7 @@ fn many_at_once(bed: &Bed) {
     // In an emulated guest, a thousand queue pairs do not all get processor time within 2 s, and Soft-RoCE waits no
     // longer for an answer.
     let count = number("UCRPC_CONNECTIONS", if bed.backend.is_verbs() { for_device(200) } else { scaled(200, 1000) });
-    let config = ConnectionConfig::default().connect_timeout(Duration::from_secs(60));
-    let config = patient_over_verbs(bed, config);
+    let config = dialling(bed).connect_timeout(Duration::from_secs(60));
     // Open one connection first. What UCX and the pools allocate once is not a leak.
     let mut listener = bed.listen(ListenConfig::default().connection(config.clone()));
     drop(bed.pair_on(&mut listener, &config));
@@ -52,10 +51,9 @@ fn many_at_once(bed: &Bed) {
         let dialled: Vec<_> = (0..count.min(50))
             .map(|_| bed.client.connect(listener.local_address(), config.clone()).into_connection())
             .collect();
-        let mut waiting: Vec<_> = dialled.iter().map(|_| listener.blocking_accept().unwrap()).collect();
         for client in dialled {
             block_on(client.opened()).unwrap();
-            pairs.push((client, waiting.pop().unwrap()));
+            pairs.push((client, listener.blocking_accept().unwrap()));
         }
     }
     // The dispatcher publishes these numbers now and then, not at every change.
@@ -256,9 +254,9 @@ fn neighbours(bed: &Bed) {
 /// Both sides connect to each other at the same time, and give up or close some connections. The ends of the others
 /// still belong together.
 fn mutual(bed: &Bed) {
-    let config = ConnectionConfig::default();
+    let config = dialling(bed);
     let mut to_server = bed.listen_as(&config);
-    let mut to_client = bed.client.listen(bed.backend.address(), ListenConfig::default()).unwrap();
+    let mut to_client = bed.client.listen(bed.backend.address(), listening(bed)).unwrap();
     let mut rng = Rng::with_seed(11);
     for round in 0..scaled(5_u32, 15) {
         let dial =
@@ -281,7 +279,7 @@ fn mutual(bed: &Bed) {
             let mut answered = 0;
             let mut accepted = Vec::new();
             while answered < dialled.len() {
-                let mut server = block_for(Duration::from_secs(10), listener.accept()).expect("open").unwrap();
+                let mut server = block_for(Duration::from_secs(40), listener.accept()).expect("open").unwrap();
                 // Connections that were given up send nothing.
                 if let Ok(frame) = server.blocking_recv() {
                     let (i, _) = check_numbered(frame);

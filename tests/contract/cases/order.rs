@@ -16,7 +16,7 @@ use ucrpc_transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
 
 use super::Case;
 use crate::{
-    bed::Bed,
+    bed::{Bed, dialling, patient_over_verbs},
     tools::{Count, Sum, block_on, check_numbered, eventually, numbered, scaled},
 };
 
@@ -164,7 +164,7 @@ fn ready_wakes(bed: &Bed) {
 fn send_before_open(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let config = ConnectionConfig::default().send_queue_frames(100);
-    let client = bed.connect(listener.local_address(), config).into_connection();
+    let client = bed.connect(listener.local_address(), patient_over_verbs(bed, config)).into_connection();
     let mut sent = 0;
     while sent < 50 {
         client.try_send(numbered(0, sent, 30, 3000)).unwrap();
@@ -175,7 +175,7 @@ fn send_before_open(bed: &Bed) {
         assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
     // A connection that is closed before it is open still sends the frames that it has accepted.
-    let client = bed.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+    let client = bed.connect(listener.local_address(), dialling(bed)).into_connection();
     client.try_send(Frame::from(&b"last will"[..])).unwrap();
     drop(client);
     let mut server = listener.blocking_accept().unwrap();

@@ -10,7 +10,7 @@ use ucrpc_transport::{ConnectionConfig, ErrorKind};
 
 use super::Case;
 use crate::{
-    bed::{Bed, suits},
+    bed::{Bed, dialling, suits},
     tools::{block_for, block_on, eventually},
 };
 
@@ -44,7 +44,7 @@ fn pipe_opens(bed: &Bed) {
         ucrpc_transport::LocalDispatcher::new(suits(bed.backend, &ucrpc_transport::DispatcherConfig::default()))
             .unwrap();
     let mut listener = bed.listen_as(&ConnectionConfig::default());
-    let client = local.handle().connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+    let client = local.handle().connect(listener.local_address(), dialling(bed)).into_connection();
     let early = client.readiness_fd().unwrap();
     assert_eq!(events_within(early.as_fd(), Duration::from_millis(50)), PollFlags::empty());
     local.block_on(client.opened()).unwrap();
@@ -93,7 +93,7 @@ fn pipe_breaks(bed: &Bed) {
 fn pipe_closes(bed: &Bed) {
     for open_first in [true, false] {
         let mut listener = bed.listen_as(&ConnectionConfig::default());
-        let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+        let client = bed.client.connect(listener.local_address(), dialling(bed)).into_connection();
         let fd = client.readiness_fd().unwrap();
         let copy = fd.try_clone().unwrap();
         drop(fd);
@@ -154,7 +154,7 @@ fn pipe_in_foreign_epoll(bed: &Bed) {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None).unwrap();
     let poller = epoll::create(epoll::CreateFlags::CLOEXEC).unwrap();
-    let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+    let client = bed.client.connect(listener.local_address(), dialling(bed)).into_connection();
     let pipe = client.readiness_fd().unwrap();
     let interest = epoll::EventFlags::OUT | epoll::EventFlags::ET;
     match connect(&socket, &plain.local_addr().unwrap()) {

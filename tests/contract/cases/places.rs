@@ -12,13 +12,13 @@ use std::{
 use bytes::Bytes;
 use testkit::wait::eventually;
 use ucrpc_transport::{
-    Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ErrorKind, ListenConfig, LocalDispatcher,
-    Placement, WaitPolicy, spawn_local,
+    Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ErrorKind, LocalDispatcher, Placement,
+    WaitPolicy, spawn_local,
 };
 
 use super::{Case, On};
 use crate::{
-    bed::{Bed, suits},
+    bed::{Bed, dialling, listening, suits},
     tools::{block_for, block_on, check_numbered, exchange, numbered, random_bytes, scaled},
 };
 
@@ -91,7 +91,7 @@ fn local_client(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let local = LocalDispatcher::new(suits(bed.backend, &DispatcherConfig::default())).unwrap();
     let dispatcher = local.handle();
-    let mut client = local.block_on(dispatcher.connect(listener.local_address(), ConnectionConfig::default())).unwrap();
+    let mut client = local.block_on(dispatcher.connect(listener.local_address(), dialling(bed))).unwrap();
     bed.backend.check(&client);
     let mut server = listener.blocking_accept().unwrap();
     let echo = thread::spawn(move || {
@@ -160,8 +160,8 @@ fn local_tasks(bed: &Bed) {
 /// itself with failure handling. Then `auto://` uses TCP and reports the reason, and `ucx://` fails. Nothing hangs.
 fn one_dispatcher(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
-    let dialled = bed.server.connect(listener.local_address(), ConnectionConfig::default());
-    let client = block_for(Duration::from_secs(10), dialled).expect("a connect to oneself ends");
+    let dialled = bed.server.connect(listener.local_address(), dialling(bed));
+    let client = block_for(Duration::from_secs(60), dialled).expect("a connect to oneself ends");
     let mut client = match client {
         Ok(client) => client,
         Err(error) if bed.backend.is_ucx() && listener.local_address().scheme() == "ucx" => {
@@ -186,8 +186,8 @@ fn one_local_dispatcher(bed: &Bed) {
     let dispatcher = local.handle();
     let address = bed.backend.address();
     let result = local.block_on(async {
-        let mut listener = dispatcher.listen(&address, ListenConfig::default())?;
-        let mut client = dispatcher.connect(listener.local_address(), ConnectionConfig::default()).await?;
+        let mut listener = dispatcher.listen(&address, listening(bed))?;
+        let mut client = dispatcher.connect(listener.local_address(), dialling(bed)).await?;
         let mut server = listener.accept().await?;
         for i in 0..200 {
             let body = [0, 300, 20_000, 300_000][i as usize % 4];
@@ -237,10 +237,10 @@ fn counts(dispatchers: &Dispatchers) -> Vec<u64> {
 fn round_robin(bed: &Bed) {
     let (servers, _) = several(bed, Placement::RoundRobin);
     let (clients, _) = several(bed, Placement::RoundRobin);
-    let mut listener = servers.listen(bed.backend.address(), ListenConfig::default()).unwrap();
+    let mut listener = servers.listen(bed.backend.address(), listening(bed)).unwrap();
     let mut pairs = Vec::new();
     for _ in 0..12 {
-        let client = clients.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap();
+        let client = clients.connect(listener.local_address(), dialling(bed)).blocking().unwrap();
         pairs.push((client, listener.blocking_accept().unwrap()));
     }
     crate::tools::eventually("four on each", || counts(&servers) == [4; 3] && counts(&clients) == [4; 3]);
@@ -259,9 +259,9 @@ fn round_robin(bed: &Bed) {
 /// A dispatcher whose connections have ended gets the next ones.
 fn least_loaded(bed: &Bed) {
     let (servers, _) = several(bed, Placement::LeastLoaded);
-    let mut listener = servers.listen(bed.backend.address(), ListenConfig::default()).unwrap();
+    let mut listener = servers.listen(bed.backend.address(), listening(bed)).unwrap();
     let mut open = |n: u64| {
-        let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap();
+        let client = bed.client.connect(listener.local_address(), dialling(bed)).blocking().unwrap();
         let server = listener.blocking_accept().unwrap();
         // The placement compares published numbers, so wait until they are up to date.
         crate::tools::eventually("it is counted", || counts(&servers).iter().sum::<u64>() == n);

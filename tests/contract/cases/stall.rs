@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use testkit::bed::with_long_deadlines;
 use testkit::wait::{Wait, holds};
 use ucrpc_transport::{
     Announcement, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, Keepalive, ListenConfig,
@@ -99,6 +100,7 @@ fn stalled_pool(bed: &Bed) {
 /// The peer's dispatcher is blocked, so its socket or its UCX accepts nothing.
 fn stalled_path(bed: &Bed) {
     let config = watched().recv_window_bytes(1 << 30).recv_window_frames(60_000).send_queue_bytes(16 << 20);
+    let config = with_long_deadlines(config);
     let server = DispatcherConfig::default().name("stands still");
     let local = LocalDispatcher::new(suits(bed.backend, &server)).expect("a dispatcher");
     let handle = local.handle();

@@ -89,10 +89,9 @@ mod tests {
     fn only_a_server_that_says_nothing_is_given_up_early() {
         let local =
             LocalDispatcher::new(DispatcherConfig::default().ucx(false).shared_memory(true)).expect("a dispatcher");
-        let config = ConnectionConfig::default()
-            .connect_timeout(Duration::from_millis(500))
-            .answer_timeout(Duration::from_millis(100));
-        let error_after = |answer: Vec<u8>| {
+        let error_after = |answer: Vec<u8>, timeout: Duration| {
+            let config =
+                ConnectionConfig::default().connect_timeout(timeout).answer_timeout(Duration::from_millis(100));
             let server = TcpListener::bind("127.0.0.1:0").expect("a port");
             let address = format!("auto://{}", server.local_addr().expect("bound"));
             std::thread::spawn(move || {
@@ -100,14 +99,15 @@ mod tests {
                 socket.write_all(&answer)?;
                 socket.read_to_end(&mut Vec::new())
             });
-            local.block_on(local.handle().connect(&*address, config.clone())).expect_err("nothing follows").to_string()
+            local.block_on(local.handle().connect(&*address, config)).expect_err("nothing follows").to_string()
         };
         let is_early = |error: &String| error.contains("did not answer the hello");
-        assert!(is_early(&error_after(Vec::new())));
+        assert!(is_early(&error_after(Vec::new(), Duration::from_secs(60))));
 
         // The client declines an invitation that leads nowhere, and waits. On a busy machine, even that answer may come too late.
         let invite = || hello::encode(&Message::ShmInvite([7; hello::INVITE]));
-        let error = (0..50).map(|_| error_after(invite())).find(|error| !is_early(error)).expect("an answer counts");
+        let mut errors = (0..50).map(|_| error_after(invite(), Duration::from_millis(500)));
+        let error = errors.find(|error| !is_early(error)).expect("an answer counts");
         assert!(error.contains("took longer than 500 ms"), "{error}");
     }
 }
