@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) config: DispatcherConfig,
     pub(crate) wake: WakeState,
     pub(crate) waker: Waker,
+    /// How many threads hold a [`Waking`].
+    waking: AtomicUsize,
     /// How many connections get only input that a caller waits for.
     pub(crate) quiet_connections: AtomicUsize,
     pub(crate) commands: SegQueue<Command>,
@@ -49,6 +51,16 @@ pub(crate) struct Shared {
     pub(crate) staying: Staying,
     pub(crate) farewell: Farewell,
     pub(crate) thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+/// Tells the detector of lost wake-ups that this thread has yet to wake the dispatcher, however long it waits for a CPU.
+pub(crate) struct Waking<'a>(&'a AtomicUsize);
+
+impl Drop for Waking<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
 }
 
 pub(crate) struct TaskWaker {
@@ -100,6 +112,7 @@ impl Shared {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             wake: WakeState::new(),
             waker,
+            waking: AtomicUsize::new(0),
             lender: OnceLock::new(),
             quiet_connections: AtomicUsize::new(0),
             commands: SegQueue::new(),
@@ -121,6 +134,7 @@ impl Shared {
     /// Puts a connection on the ready ring.
     #[inline]
     pub(crate) fn ready(&self, key: Key) {
+        let _waking = self.begin_waking();
         self.ring.push(pack(key));
         self.nudge();
     }
@@ -145,6 +159,7 @@ impl Shared {
 
     /// Sends a command to the dispatcher. Drops it if the dispatcher has stopped.
     pub(crate) fn command(&self, command: Command) {
+        let _waking = self.begin_waking();
         self.commands.push(command);
         if let Some(error) = self.gone() {
             // The thread may have ended without seeing the command. Commands that are dropped here report an error.
@@ -162,6 +177,23 @@ impl Shared {
         while self.woken_tasks.pop().is_some() {}
     }
 
+    /// Hold the result from before a push until after its nudge. It is `None` while the dispatcher runs, so that the producers of a
+    /// busy one share no further write.
+    #[inline]
+    #[must_use]
+    pub(crate) fn begin_waking(&self) -> Option<Waking<'_>> {
+        (!self.wake.is_running()).then(|| self.count_waking())
+    }
+
+    fn count_waking(&self) -> Waking<'_> {
+        self.waking.fetch_add(1, Ordering::SeqCst);
+        Waking(&self.waking)
+    }
+
+    pub(crate) fn is_being_woken(&self) -> bool {
+        self.waking.load(Ordering::SeqCst) > 0
+    }
+
     /// Wakes the dispatcher if it sleeps. Call it after putting work where the dispatcher looks for it.
     #[inline]
     pub(crate) fn nudge(&self) {
@@ -172,6 +204,7 @@ impl Shared {
 
     /// Ends the thread's current or next sleep.
     pub(crate) fn wake_thread(&self) {
+        let _waking = self.count_waking();
         if let Err(error) = self.waker.wake() {
             log!(error, dispatcher = self.id, %error, "cannot wake the dispatcher");
         }

@@ -34,6 +34,7 @@ impl TaskWaker {
     #[inline(never)]
     fn wake_from_elsewhere(self: &Arc<Self>) {
         if self.queued.announce() {
+            let _waking = self.dispatcher.begin_waking();
             self.dispatcher.woken_tasks.push(Woken(self.clone()));
             if self.dispatcher.is_stopped() { self.dispatcher.forget_woken() } else { self.dispatcher.nudge() }
         }

@@ -36,7 +36,7 @@ const ASLEEP: u8 = 2;
 /// Whether a dispatcher works or sleeps. Each dispatcher has one. It has its own cache lines, because every producer
 /// reads it.
 ///
-/// Other threads may only call [`notify`](Self::notify). Everything else is for the dispatcher.
+/// Other threads may only call [`notify`](Self::notify) and [`is_running`](Self::is_running). Everything else is for the dispatcher.
 pub struct WakeState(CachePadded<AtomicU8>);
 
 impl WakeState {
@@ -77,6 +77,13 @@ impl WakeState {
         // Synchronizes with the swap in `notify` that ended the sleep. A producer that still sees
         // the old state writes the event fd once too often, which is harmless.
         self.0.swap(RUNNING, Ordering::Acquire);
+    }
+
+    /// Returns true if the state was RUNNING a moment ago. This is only a hint, and cannot replace [`notify`](Self::notify).
+    #[inline]
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == RUNNING
     }
 
     /// Call this after a push. If it returns true, the dispatcher sleeps, and this caller, and no other, must write to
