@@ -60,14 +60,11 @@ impl Ending {
         }
     }
 
-    /// A caller whose timeout expires cancels its call, or ends its stream. That often arrives before our own deadline, which is later
-    /// by the request's journey and by rounding. So within the last tenth of a call's time, it counts as a timeout.
     #[cold]
     fn counted_code(&self, status: &Status, latency: Duration) -> Code {
         let is_given_up = status.code() == Code::ECANCELED
             || ([Code::ECLOSE, Code::ECONNRESET].contains(&status.code()) && self.called.is_stream());
-        let slack = (latency / 9).max(Duration::from_millis(2));
-        if is_given_up && self.deadline.is_expired(Instant::now() + slack) {
+        if is_given_up && self.deadline.is_expired(Instant::now() + super::latency::timeout_slack(latency)) {
             return Code::ERPCTIMEDOUT;
         }
         super::latency::counted_code(status)

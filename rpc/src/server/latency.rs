@@ -25,7 +25,17 @@ pub type ErrorCounts = BTreeMap<Option<Code>, u64>;
 pub(super) fn counted_code(status: &Status) -> Code {
     let kept = status.metadata().get("grpc-status").filter(|_| status.code() == Code::EINTERNAL);
     let other = kept.and_then(|number| number.parse().ok()).filter(|number| matches!(number, 1..=12 | 14..=16));
-    other.map_or(status.code(), |number: i32| Code::from_wire(Code::EINTERNAL.to_wire() * 1000 + number))
+    other.map_or(status.code(), grpc_key)
+}
+
+fn grpc_key(number: i32) -> Code {
+    Code::from_wire(Code::EINTERNAL.to_wire() * 1000 + number)
+}
+
+/// A caller whose timeout expires cancels its call, or ends its stream. That often arrives before our own deadline, which is later
+/// by the request's journey and by rounding. So within the last tenth of a call's time, it counts as a timeout.
+pub(super) fn timeout_slack(latency: Duration) -> Duration {
+    (latency / 9).max(Duration::from_millis(2))
 }
 
 #[derive(Default)]

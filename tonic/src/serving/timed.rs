@@ -18,7 +18,8 @@ pub(super) fn timed(response: Response<Body>, timer: Option<CallTimer>) -> Respo
         end(timer, response.headers());
         return response;
     }
-    response.map(|body| Body::new(Timed { body, timer: Some(timer) }))
+    // tonic's timeouts end with the response's head.
+    response.map(|body| Body::new(Timed { body, timer: Some(timer.with_timeout(None)) }))
 }
 
 fn end(timer: CallTimer, headers: &HeaderMap) {

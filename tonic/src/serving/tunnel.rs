@@ -114,7 +114,8 @@ async fn serve(connection: Arc<Connection>, context: &mut CallContext, message: 
         Err(Malformed::TooLarge) => return Ok(too_large().into_message(0)),
         Err(invalid) => return Err(Status::invalid_argument(invalid.to_string())),
     };
-    let timer = time_call(context, head.uri.path());
+    let timer = time_call(context, head.uri.path())
+        .map(|timer| timer.with_timeout(connection.settings.options.time_limit(&head.headers)));
 
     // An upload, too, waits before this call ends, so that the server's limits for running calls bound its memory.
     let readiness = connection.ready().await;

@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{__private::PerProcess, lock::Mutex};
 
-use super::{Calls, counted_code};
+use super::{Calls, counted_code, grpc_key, timeout_slack};
 use crate::{Code, Status};
 
 /// The most paths that a process tells apart. Large systems have about 400 methods.
@@ -18,6 +18,9 @@ const MAX_PATHS_AFTER_FAILURE: usize = MAX_PATHS / 4;
 
 /// The longest path that is kept, bytes.
 const MAX_PATH_LEN: usize = 256;
+
+/// The code that tonic also gives a call whose timeout has expired.
+const GRPC_CANCELLED: i32 = 1;
 
 pub(crate) struct Tunnelled {
     /// The name of the service that carries the calls.
@@ -56,7 +59,7 @@ impl Tunnelled {
             None if path.len() > MAX_PATH_LEN || split(path).is_none() => Method::Known(self.other.clone()),
             None => Method::New(self.clone(), path.to_owned()),
         };
-        CallTimer { method, began: Instant::now(), error: Some(Code::ECANCELED) }
+        CallTimer { method, began: Instant::now(), timeout: None, error: Some(Code::ECANCELED) }
     }
 
     /// Adds the path of a call that has ended with `error`, if it may.
@@ -106,10 +109,18 @@ enum Method {
 pub struct CallTimer {
     method: Method,
     began: Instant,
+    timeout: Option<Duration>,
     error: Option<Code>,
 }
 
 impl CallTimer {
+    /// Makes a cancellation count as `ERPCTIMEDOUT` if this time is almost over.
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.timeout = timeout;
+        self
+    }
+
     /// Counts the call. The path of one that fails with `ENOSERVICE` or `ENOMETHOD` is not kept.
     pub fn end(mut self, result: Result<(), &Status>) {
         self.error = result.err().map(counted_code);
@@ -119,6 +130,11 @@ impl CallTimer {
 impl Drop for CallTimer {
     fn drop(&mut self) {
         let took = self.began.elapsed();
+        let is_cancelled = self.error.is_some_and(|code| code == Code::ECANCELED || code == grpc_key(GRPC_CANCELLED));
+        if is_cancelled && self.timeout.is_some_and(|timeout| took + timeout_slack(took) >= timeout) {
+            self.error = Some(Code::ERPCTIMEDOUT);
+        }
+
         match &self.method {
             Method::Known(calls) => calls.record(took, self.error),
             Method::New(all, path) => all.add(path, self.error).as_ref().unwrap_or(&all.other).record(took, self.error),
@@ -131,6 +147,21 @@ debug!(CallTimer, |this| began: this.began);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_cancellation_near_the_timeout_counts_as_one() {
+        let expired = Status::internal("").with_metadata("grpc-status", GRPC_CANCELLED.to_string());
+        for (timeout, status, expected) in [
+            (Duration::ZERO, Status::cancelled(""), Code::ERPCTIMEDOUT),
+            (Duration::ZERO, expired, Code::ERPCTIMEDOUT),
+            (Duration::ZERO, Status::internal(""), Code::EINTERNAL),
+            (Duration::MAX, Status::cancelled(""), Code::ECANCELED),
+        ] {
+            let all = Tunnelled::new(&[], Arc::default());
+            all.begin("Tunnel", "").with_timeout(Some(timeout)).end(Err(&status));
+            assert_eq!(all.other.snapshot().errors, [(Some(expected), 1)].into());
+        }
+    }
 
     #[test]
     fn invented_paths_are_bounded_and_leave_room_for_real_ones() {

@@ -255,4 +255,12 @@ pub async fn a_cluster_calls_servers_of_ucrpc() {
 
     let statistics = format!("{:?}", servers[0].monitor().latencies());
     assert!(statistics.contains("puppet.Puppet") && statistics.contains("Echo"), "{statistics}");
+
+    // A request that arrives late is cancelled long before the server's deadline, so it may take several.
+    let timed_out = Some(ucrpc_rpc::Code::ERPCTIMEDOUT);
+    while !servers[0].monitor().latencies().iter().any(|method| method.errors.contains_key(&timed_out)) {
+        let mut request = Request::new(note("hang"));
+        request.set_timeout(Duration::from_millis(200));
+        assert_eq!(code(client.clone().echo(request).await), Code::Cancelled);
+    }
 }
