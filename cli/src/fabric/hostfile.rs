@@ -116,9 +116,20 @@ fn possible_host(word: &str, has_port: bool) -> Option<&str> {
     word.split(',').find(|part| !part.is_empty() && !part.contains('=') && !part.split('/').all(is_number))
 }
 
+/// The name that an entry has as a further value of a tag, although its writer may have meant a host.
+pub(super) fn doubtful_value(entry: &str) -> Option<&str> {
+    entry.split_whitespace().skip(1).find_map(|word| possible_host(word, false))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_value_that_could_be_a_host_is_pointed_out() {
+        assert_eq!(doubtful_value("a:7472 zone=x,b"), Some("b"));
+        assert_eq!(doubtful_value("a:7472 2/8 zone=x gpus=0,1"), None);
+    }
 
     #[test]
     fn lines_of_slurm_and_mpi_are_read() {

@@ -86,6 +86,10 @@ fn written<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<Endpoint>, Fa
         }
     }
 
+    for value in entries.iter().filter_map(|entry| hostfile::doubtful_value(entry)).collect::<BTreeSet<_>>() {
+        eprintln!("note: {value:?} is read as a tag's value: if it is a host, give it a line of its own");
+    }
+
     let mut servers =
         parse_list(Vec::from_iter(entries).join("\n").as_bytes()).map_err(|error| typo(error.to_string()))?;
     servers.retain(|server| server.weight > 0);
