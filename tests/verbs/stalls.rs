@@ -14,8 +14,13 @@ use testkit::{
     child::{self, Peer},
     wait::{holds, until},
 };
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 use ucrpc::{
-    CallContext, Channel, ChannelBuilder, CompressType, Server, ServerBuilder, Status, Tls,
+    CallContext, Channel, ChannelBuilder, CompressType, Dispatcher, Server, ServerBuilder, Status, Tls,
+    raw::Place,
     transport::{ConnectionConfig, ListenConfig},
 };
 
@@ -26,9 +31,17 @@ use crate::store::{
     request,
 };
 
+#[allow(dead_code, reason = "only JSON calls this service")]
+mod hello {
+    ucrpc::include_proto!("hello");
+}
+
 /// The kinds of thread, by the connection that needs them.
 const OVER_RDMA: [&str; 7] = ["pin", "memory", "ucx-start", "rails", "worker", "watchdog", "unpack"];
+const FOR_HTTP: [&str; 2] = ["http", "json"];
 const OVER_TLS: [&str; 5] = ["tls", "resolve", "names", "side", "cl-side"];
+/// These start before their connections, so a task stalls them. `server` stands for those with a number.
+const DISPATCHERS: [&str; 3] = ["server", "tokio", "client"];
 
 const STALL: Duration = Duration::from_millis(3200);
 
@@ -37,6 +50,11 @@ static STALLED: OnceLock<String> = OnceLock::new();
 /// When they go on. The first of them to start sets this.
 static STALLED_UNTIL: Mutex<Option<Instant>> = Mutex::new(None);
 
+fn stall() {
+    let end = *STALLED_UNTIL.lock().expect("no panic").get_or_insert(Instant::now() + STALL);
+    std::thread::sleep(end.saturating_duration_since(Instant::now()));
+}
+
 /// Rust calls this on each new thread that has a name, before the thread does its work.
 // SAFETY: it has the signature of the function that it replaces.
 #[unsafe(no_mangle)]
@@ -44,8 +62,7 @@ unsafe extern "C" fn pthread_setname_np(_: libc::pthread_t, name: *const c_char)
     // SAFETY: the caller passes a C string.
     let name = unsafe { CStr::from_ptr(name) };
     if STALLED.get().is_some_and(|stalled| name.to_bytes().starts_with(stalled.as_bytes())) {
-        let end = *STALLED_UNTIL.lock().expect("no panic").get_or_insert(Instant::now() + STALL);
-        std::thread::sleep(end.saturating_duration_since(Instant::now()));
+        stall();
     }
 
     if std::thread::current().name().is_some_and(|own| own.as_bytes().starts_with(name.to_bytes())) {
@@ -73,6 +90,12 @@ impl Echo for Source {
     }
 }
 
+impl hello::greeter_server::Greeter for Source {
+    async fn greet(&self, _: &mut CallContext, _: hello::HelloRequest) -> Result<hello::HelloReply, Status> {
+        Ok(hello::HelloReply::default())
+    }
+}
+
 fn serve(configure: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Server {
     configure(Server::builder().service(EchoServer::new(Source)))
         .listen("auto://127.0.0.1:0")
@@ -89,6 +112,10 @@ async fn connect(channel: ChannelBuilder) -> EchoClient {
 async fn over_rdma(kind: &str) -> (Server, EchoClient) {
     let server = serve(|server| match kind {
         "worker" | "watchdog" => server.concurrent(true).blocking_method("ucrpc.example.Echo", "Echo"),
+        "tokio" => server.on_runtime(tokio::runtime::Handle::current()),
+        "http" | "json" => server
+            .service(hello::greeter_server::GreeterServer::new(Source))
+            .protocol(ucrpc_http::Http::new().json(true)),
         _ => server,
     });
     let client = connect(Channel::builder(server.address())).await;
@@ -115,11 +142,46 @@ async fn over_tls(kind: &str) -> (Server, EchoClient) {
     (server, client)
 }
 
+async fn stall_dispatchers(kind: &str, server: &Server) {
+    let mut all = match kind {
+        "client" => (0..200).map(|_| Place::channels().expect("they run").any().clone()).collect(),
+        _ => server.monitor().dispatchers().to_vec(),
+    };
+    all.sort_by_key(Dispatcher::id);
+    all.dedup_by_key(|dispatcher| dispatcher.id());
+
+    for dispatcher in all {
+        dispatcher.spawn_task(|| async { stall() });
+    }
+    until("the stall begins", || STALLED_UNTIL.lock().expect("no panic").is_some()).await;
+}
+
+/// The message is long enough for a thread of its own.
+async fn post_json(server: &Server) {
+    let body = format!(r#"{{"name": "{}"}}"#, "a".repeat(40_000));
+    let request = format!("POST /hello.Greeter/Greet HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let mut socket =
+        TcpStream::connect(server.address().host_port().expect("a port").to_string()).await.expect("a socket");
+    socket.write_all(request.as_bytes()).await.expect("a request");
+
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.expect("a response");
+    assert!(response.contains(" 200 OK"), "{response}");
+}
+
 pub async fn run_with_stalled(kind: &str) {
-    STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
+    if !DISPATCHERS.contains(&kind) {
+        STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
+    }
     let (server, client) = if OVER_TLS.contains(&kind) { over_tls(kind).await } else { over_rdma(kind).await };
     let mut has_stalled = outlast_stall().await;
     let connects = client.caller().stats().connects;
+
+    if DISPATCHERS.contains(&kind) {
+        stall_dispatchers(kind, &server).await;
+    } else if FOR_HTTP.contains(&kind) {
+        post_json(&server).await;
+    }
 
     let upload = || client.echo(request("")).attachment(vec![1; 1 << 20]);
     upload().await.expect("an upload");
@@ -148,7 +210,7 @@ pub fn trials() -> Vec<Trial> {
 /// The processes mostly sleep, so they run at the same time.
 pub fn run() {
     let start = |kind: &&'static str| (*kind, Peer::start("stalled", kind));
-    let mut all: Vec<_> = OVER_RDMA.iter().chain(&OVER_TLS).map(start).collect();
+    let mut all: Vec<_> = OVER_RDMA.iter().chain(&FOR_HTTP).chain(&OVER_TLS).chain(&DISPATCHERS).map(start).collect();
     let failed: Vec<_> = all.iter_mut().filter_map(|(kind, peer)| (!peer.wait().success()).then_some(*kind)).collect();
     assert!(failed.is_empty(), "{failed:?}");
 }
