@@ -23,6 +23,9 @@ use crate::{
 const KIB: usize = 1 << 10;
 const BLOCK: Range<usize> = 0..64 * KIB;
 
+/// No deadline may end a handler whose cancellation was lost.
+const NEVER: Duration = Duration::from_secs(3600);
+
 const PASSING: &str = "a_small_call_passes_a_block_only_at_a_concurrent_server_and_a_cancellation_never";
 const ABANDONED: &str = "a_peer_that_resumes_after_the_close_reads_no_reused_memory";
 const UNREGISTERED: &str = "a_target_that_cannot_be_registered_gets_its_bytes";
@@ -95,7 +98,11 @@ async fn pass() {
         }
         assert_eq!(has_passed, passes);
 
-        _ = timeout(Duration::ZERO, client.echo(request("stay", &BLOCK)).attachment(block.clone()).into_future()).await;
+        _ = timeout(
+            Duration::ZERO,
+            client.echo(request("stay", &BLOCK)).timeout(NEVER).attachment(block.clone()).into_future(),
+        )
+        .await;
         client.echo(request("echo", &BLOCK)).attachment(block).await.expect("a call");
         until("the handler is cancelled", || ask(&mut server, "staying") == 0).await;
     }
@@ -170,7 +177,7 @@ async fn make_calls(client: EchoClient, mut random: Rng, calls: usize) {
         let call = client.echo(request(command, &block)).attachment(attachment);
 
         if command == "stay" || random.u8(..8) == 0 {
-            _ = timeout(Duration::from_micros(random.u64(..2000)), call.into_future()).await;
+            _ = timeout(Duration::from_micros(random.u64(..2000)), call.timeout(NEVER).into_future()).await;
             continue;
         }
         let received = match random.u8(..3) {
