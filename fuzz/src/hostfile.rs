@@ -10,5 +10,6 @@ pub fn line(bytes: &[u8]) {
     for line in tool::items(&text).take(4).chain([&*text]) {
         let entries = tool::entries(line, 7472).unwrap_or_default();
         assert!(entries.len() <= tool::MAX_ENTRIES && entries.iter().all(|entry| entry.contains(':')));
+        assert!(entries.iter().filter_map(|entry| tool::doubtful_value(entry)).all(|value| line.contains(value)));
     }
 }
