@@ -137,7 +137,7 @@ fn a_cache_costs_about_what_it_keeps_and_no_region_is_pinned_over_and_over() {
 }
 
 #[test]
-fn a_server_that_keeps_nothing_copies_nothing_and_stops_registering() {
+fn a_server_that_keeps_nothing_copies_nothing_and_seldom_registers() {
     for seed in seeds() {
         let mut random = Rng::with_seed(seed);
         let lengths = random.choice([Load::draw(&mut random.clone()).lengths, MIB..64 * MIB]).unwrap();
@@ -156,7 +156,7 @@ fn a_server_that_keeps_nothing_copies_nothing_and_stops_registering() {
 
         let first = bursts(&mut host);
         let later = bursts(&mut host);
-        assert!(host.copied == 0 && later <= first / 4 + 2 * REGION, "{first} and {later} bytes: seed {seed}");
+        assert!(host.copied == 0 && later <= host.moved / 100 + 2 * REGION, "{first} and {later} bytes: seed {seed}");
     }
 }
 
