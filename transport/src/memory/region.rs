@@ -180,7 +180,14 @@ impl Region {
     pub(super) fn return_holes(&self, outcome: fn(&mut Policy, usize)) {
         self.tell(Policy::drain);
         self.pinning.lock().keeps_pages = false;
-        for hole in with_policy(|policy| policy.holes_of(self.address())) {
+
+        let holes = with_policy(|policy| policy.holes_of(self.address()));
+        // The kernel would fill the holes again to make huge pages. The advice may take a mapping, which a few holes are not worth.
+        if holes.iter().map(Range::len).sum::<usize>() > self.len / 8 && !cfg!(miri) {
+            // SAFETY: the memory is the region's mapping, and this changes none of its bytes.
+            _ = unsafe { rustix::mm::madvise(self.base.as_ptr().cast(), self.memory().len(), Advice::LinuxNoHugepage) };
+        }
+        for hole in holes {
             // SAFETY: no run has the bytes, nothing is lent from a draining region, and this one has no registration.
             unsafe { self.discard(hole.start - self.address(), hole.len()) };
         }
