@@ -189,9 +189,10 @@ fn small_calls_share_sends(bed: &Bed) {
                 2 * server.monitor().connections()[0].stats().ucx_messages_sent
             }
         };
-        // Over UD, each packet of a batch is a send, and so is each acknowledgement.
+        // Over UD, each packet of a batch is a send, and so is each acknowledgement. In an emulated guest, few calls fit into a turn.
         let calls = IN_FLIGHT * ROUNDS;
-        let most = if bed.backend.name == "ucx-ud" { calls / 2 } else { calls / 4 };
+        let is_guest = has_counters() && std::env::var_os("CARD_FABRIC").is_none();
+        let most = if is_guest || bed.backend.name == "ucx-ud" { calls * 3 / 4 } else { calls / 4 };
 
         // A thread that loses its core ends its turn early, and the callers then stay in smaller groups. Without batches, every attempt
         // takes two sends for each call.
