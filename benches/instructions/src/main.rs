@@ -47,11 +47,11 @@ const ROWS: [(&str, u64); 28] = [
     ("default/tcp/1/64", 10_070),
     ("default/shm/1/64", 10_220),
     ("default/ucx/1/64", 15_630),
-    ("local/tcp/32/64", 4_900),
-    ("local/ucx/32/64", 5_510),
-    ("bare/tcp/64/64", 5_760),
-    ("bare/shm/64/64", 5_780),
-    ("bare/ucx/64/64", 7_350),
+    ("local/tcp/32/64", 5_090),
+    ("local/ucx/32/64", 5_750),
+    ("bare/tcp/64/64", 5_960),
+    ("bare/shm/64/64", 5_980),
+    ("bare/ucx/64/64", 7_610),
     ("bare/tcp/1/64", 11_920),
     ("bare/shm/1/64", 12_860),
     ("bare/ucx/1/64", 20_610),
@@ -73,7 +73,7 @@ const ROWS: [(&str, u64); 28] = [
 
 /// These take the place of all others under `cargo xtask card`. They need UCX 1.22, and include the instructions of the simulated card.
 const CARD_ROWS: [(&str, u64); 3] =
-    [("put/ucx/32/65536", 20_000), ("get/ucx/32/65536", 20_000), ("echo/ucx/32/65536", 30_000)];
+    [("put/ucx/32/65536", 18_040), ("get/ucx/32/65536", 19_590), ("echo/ucx/32/65536", 29_760)];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];

@@ -3,8 +3,8 @@
 use super::step::{FULL_COUNTS, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
-    LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT, UCX,
-    UCX_HEADERS, VALGRIND, VENV, VERBS,
+    LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES,
+    REDIS, ROOT, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -27,10 +27,12 @@ pub(super) const STEPS: &[Step] = &[
         name: "instructions",
         about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
                 the long form also counts shared writes",
-        needs: &[VALGRIND, UCX, ROOT],
+        needs: &[VALGRIND, UCX, NEW_VERBS_UCX, VERBS_HEADERS, ROOT],
         builds: &["cargo build --release -p instructions --bins --example pick"],
         lines: &[
             "cargo run --release -p instructions",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=268435456 \
+             cargo run --release -p instructions",
             "ulimit -n 11000 && cargo run --release -p instructions --example pick",
         ],
         long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
