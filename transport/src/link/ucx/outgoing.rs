@@ -93,6 +93,10 @@ impl UcxLink {
         (payload, mode): (Payload, Mode),
         done: Option<Completion>,
     ) -> Result<()> {
+        // Whoever has received the frame must find it counted.
+        if mode == Mode::Rendezvous {
+            core.shared.counters.rendezvous_sent.add(1);
+        }
         let (ep, len) = (self.ep, payload.as_slice().len() as u64);
         let token = self.with_head(core, io, header, head, done, |worker, header, token| {
             worker.send_owned(ep, header, payload, mode, token)
@@ -118,13 +122,13 @@ impl UcxLink {
         let header = self.numbering.proto.header(Some(head.len()), core.credit_due());
         let header = FrameHeader { place: HeadPlace::InHeader, ..header };
 
+        core.shared.counters.rendezvous_sent.add(1);
         let ep = self.ep;
         let send = |worker: &mut Worker, header: &[u8], token| worker.send_unexposed(ep, header, body, token);
         self.with_head(core, io, &header, head, None, send).map(|token| self.note_rendezvous(core, token, len))
     }
 
     fn note_rendezvous(&mut self, core: &ConnCore, token: Option<u64>, len: u64) {
-        core.shared.counters.rendezvous_sent.add(1);
         if let (Some(token), Some(reads)) = (token, core.shared.card_reads.get()) {
             self.announced.push_back((token, len));
             reads.on_announced(len);
