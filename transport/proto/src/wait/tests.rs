@@ -247,7 +247,9 @@ fn drawn_calls_keep_every_limit() {
 
 #[test]
 fn a_slow_server_makes_spinning_rare_until_it_is_quick_again() {
-    let (mut world, slow, quick) = (World::new(), Call::taking(us(500)), Call::taking(us(10)));
+    let mut world = World::new();
+    let slow = Call::taking(us(500));
+    let quick = Call::taking(us(10));
     let pauses = [0, 0, 0, 64, 256, 1024, 4096, 16_384, 16_384].map(End::GaveBack);
     assert_eq!(pauses.map(|_| world.call_after_pause(&slow)), pauses);
     assert!(world.busy < 10 * BUDGET);
