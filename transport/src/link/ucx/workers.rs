@@ -46,7 +46,7 @@ const STUCK: Duration = Duration::from_millis(100);
 const DEAF: Duration = Duration::from_millis(400);
 
 /// How long endpoints may wait to be closed before their worker's sockets are checked. Most are closed within a round
-/// trip. A reset can end the process of a peer that is only late (see `PATIENCE` in `ucx/worker.rs`).
+/// trip. A reset can end the process of a peer that is only late (see `PATIENCE` in `ucx/worker/shutdown.rs`).
 const LATE: Duration = Duration::from_secs(2);
 
 /// How long the kernel retries to deliver data to a peer that delays the closing of endpoints. The kernel's default is
