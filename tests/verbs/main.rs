@@ -4,6 +4,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod alarms;
 mod any_device;
 mod blocks;
 mod bulk;
@@ -34,6 +35,7 @@ fn trials() -> Vec<Trial> {
 
     let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
     let all = [
+        alarms::trials(),
         blocks::trials(),
         bulk::trials(),
         checks::trials(),
@@ -53,6 +55,7 @@ fn trials() -> Vec<Trial> {
 fn run(group: &str, case: &str) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match group {
+        "alarms" => runtime.block_on(alarms::run()),
         "any-device" => runtime.block_on(any_device::run(case)),
         "blocks" => runtime.block_on(blocks::run(case)),
         "bulk" => runtime.block_on(bulk::run(case)),

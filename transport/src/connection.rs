@@ -379,6 +379,9 @@ impl Sender {
 
     /// Which side is responsible if frames are waiting and nothing has moved for a keepalive interval (600 ms by
     /// default). `None` without keepalive.
+    ///
+    /// UCX reports no progress within a transfer. Unless the peer is known to be paused, a sender therefore allows another second for
+    /// each 4 MiB under way.
     pub fn stalled(&self) -> Option<Stall> {
         self.shared().stall()
     }

@@ -11,7 +11,7 @@ use crate::{
     shared::{connection::Phase, info::Stall},
 };
 
-/// A stall is logged when it has lasted this long.
+/// A stall is logged when it has been reported for this long.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
 
 /// Transfers that report only their end first get the time that they would take at this rate, bytes per second.
@@ -26,7 +26,16 @@ pub(crate) struct Progress {
     /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
     queued: bool,
     delivered: bool,
+    /// The first of the looks in a row at which no waiting frame had left.
+    blocked_since: Option<Instant>,
     warning: Warning,
+}
+
+impl Progress {
+    /// Returns true if the transfers in progress may only be slow.
+    fn may_be_sending(&self, now: Instant) -> bool {
+        self.blocked_since.is_none_or(|since| now < since + Duration::from_secs(self.unsent.opaque / SLOWEST))
+    }
 }
 
 /// The log line about the current stall.
@@ -40,7 +49,7 @@ enum Warning {
 
 impl Warning {
     /// Notes the result of a look. Returns the stall to log now, if any.
-    fn on_look(&mut self, stall: Option<Stall>, unsent: Unsent, now: Instant) -> Option<Stall> {
+    fn on_look(&mut self, stall: Option<Stall>, now: Instant) -> Option<Stall> {
         match (*self, stall) {
             (_, None) => *self = Self::None,
             (Self::Due(known, at), Some(stall)) if known == stall && now >= at => {
@@ -48,9 +57,7 @@ impl Warning {
                 return Some(stall);
             }
             (Self::Due(known, _) | Self::Logged(known), Some(stall)) if known == stall => {}
-            (_, Some(stall)) => {
-                *self = Self::Due(stall, now + LOGGED_AFTER + Duration::from_secs(unsent.opaque / SLOWEST))
-            }
+            (_, Some(stall)) => *self = Self::Due(stall, now + LOGGED_AFTER),
         }
         None
     }
@@ -81,32 +88,40 @@ impl ConnCore {
         self.look_at = None;
         let before = self.progress;
         let queued = !self.queue.is_empty() || backend.waits_for_credit();
+        let sent = self.shared.counters.frames_sent.get();
+        let unsent = if queued { backend.unsent() } else { Unsent::default() };
+        let has_sent =
+            before.sent != sent || unsent.counted < before.unsent.counted || unsent.opaque < before.unsent.opaque;
+        let is_blocked = before.queued && queued && !has_sent;
         let now = Progress {
-            sent: self.shared.counters.frames_sent.get(),
+            sent,
+            unsent,
             consumed: self.shared.consumed_frames.load(Relaxed),
-            unsent: if queued { backend.unsent() } else { Unsent::default() },
             queued,
             delivered: self.untaken().0 > 0,
+            blocked_since: is_blocked.then(|| before.blocked_since.unwrap_or(time)),
             warning: before.warning,
         };
         self.progress = now;
-        let reader_stands = before.delivered && now.delivered && before.consumed == now.consumed;
-        let has_sent = before.sent != now.sent || now.unsent.counted < before.unsent.counted;
-        let writer_stands = before.queued && now.queued && !has_sent;
-        let stall = match () {
-            () if backend.waits_for_pool() => Some(Stall::Pool),
-            () if reader_stands => Some(Stall::Application),
-            () if writer_stands && (backend.waits_for_credit() || self.proto.is_peer_paused()) => {
-                Some(Stall::PeerApplication)
-            }
-            () if writer_stands => Some(Stall::Path),
-            () => None,
+
+        let stall = if backend.waits_for_pool() {
+            Some(Stall::Pool)
+        } else if before.delivered && now.delivered && before.consumed == now.consumed {
+            Some(Stall::Application)
+        } else if is_blocked && self.proto.is_peer_paused() {
+            Some(Stall::PeerApplication)
+        } else if now.may_be_sending(time) {
+            None
+        } else if backend.waits_for_credit() {
+            Some(Stall::PeerApplication)
+        } else {
+            Some(Stall::Path)
         };
         self.shared.set_stall(stall);
 
         // A connection that keeps the pool full waits for it at every look, although its frames move.
         let is_moving = stall == Some(Stall::Pool) && before.consumed != now.consumed;
-        if let Some(stall) = self.progress.warning.on_look(stall.filter(|_| !is_moving), now.unsent, time) {
+        if let Some(stall) = self.progress.warning.on_look(stall.filter(|_| !is_moving), time) {
             log!(warn, peer = self.remote(), connection = ?self.key, %stall, "nothing moves");
         }
     }
@@ -124,17 +139,20 @@ mod tests {
         // There is one look each second.
         let looks = [(Some(Stall::Path), 3), (None, 1), (Some(Stall::Path), 9), (Some(Stall::Pool), 4)];
         let looks = looks.into_iter().flat_map(|(stall, seconds)| vec![stall; seconds]);
-        let logged = |(second, stall)| {
-            Some((second, warning.on_look(stall, Unsent::default(), start + Duration::from_secs(second))?))
-        };
+        let logged = |(second, stall)| Some((second, warning.on_look(stall, start + Duration::from_secs(second))?));
         assert_eq!((0..).zip(looks).filter_map(logged).collect::<Vec<_>>(), [(7, Stall::Path), (16, Stall::Pool)]);
     }
 
     #[test]
     fn a_transfer_that_shows_no_progress_gets_time_for_its_size() {
-        let (start, mut warning) = (Instant::now(), Warning::default());
-        let unsent = Unsent { counted: 0, opaque: 200 << 20 };
-        let mut look = |second| warning.on_look(Some(Stall::Path), unsent, start + Duration::from_secs(second));
-        assert_eq!((0..100).find(|second| look(*second).is_some()), Some(53));
+        let start = Instant::now();
+        for (opaque, seconds) in [(0, 0), (200 << 20, 50)] {
+            let progress =
+                Progress { unsent: Unsent { counted: 0, opaque }, blocked_since: Some(start), ..Progress::default() };
+            assert_eq!(
+                (0..100).find(|second| !progress.may_be_sending(start + Duration::from_secs(*second))),
+                Some(seconds)
+            );
+        }
     }
 }
