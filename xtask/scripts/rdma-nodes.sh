@@ -40,10 +40,8 @@ tc qdisc add dev eth0 clsact && tc filter add dev eth0 egress protocol ip flower
 carried() { tc -s filter show dev eth0 egress | sed -n 's/.*Sent [0-9]* bytes \([0-9]*\) pkt.*/\1/p'; }
 before=$SECONDS sent=$(carried)
 filter=${UCRPC_RDMA_FILTER:-}
-# Without KVM, connecting can take longer than the tool's 5 s, and `guests/calls` two minutes.
-# The suites of one guest have covered calls, sizes and UD, and `guests/powered-off` has a peer that vanishes.
-# `guests/chosen` counts the packets of the same bodies as `guests/bodies`.
-[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip calls --skip guests/sizes --skip guests/bodies --skip guests/unplugged --skip ucx-ud'
+# CI has time for one case. In this one, both sides choose RDMA by themselves, and the device counts the bodies.
+[ -z "${UCRPC_RDMA_SHORT:-}" ] || filter=guests/chosen
 # shellcheck disable=SC2086
 "$folder/two_process" $filter || status=$?
 # Whether it was the tests: the guests' link is QEMU's.

@@ -9,7 +9,7 @@
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
 #
-# What the suites check. The short form leaves out doctor, released, faults, nodes, rails, wake, tonic and bytes.
+# What the suites check. The short form leaves out doctor, released, faults, rails, wake, tonic and bytes.
 # - contract, rpc: The cases of every other transport pass over RC and UD, and large bodies travel as RDMA reads. Under emulation, rpc runs
 #   only a selection of cases that do not measure time, unless you set UCRPC_RDMA_ALL=1.
 # - remapped: The right bytes arrive when new memory appears at an old address, after a plain munmap system call and with a second UCX in
@@ -65,5 +65,5 @@ limit=${UCRPC_RDMA_LIMIT:-$([ -z "${UCRPC_RDMA_ALL:-}" ] && echo 4200 || echo 72
 case " ${UCRPC_RDMA_SUITES:-all}${UCRPC_RDMA_SHORT:+ short} " in " all " | *" rails "*)
     xtask/scripts/rdma-vm.sh --nodes 2 --mem 3072 --timeout "$limit" -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" rails | sed -u 's/^\[1\] //' ;;
 esac
-case " ${UCRPC_RDMA_SUITES:-all}${UCRPC_RDMA_SHORT:+ short} " in " all " | *" nodes "*) ;; *) exit 0 ;; esac
+case " ${UCRPC_RDMA_SUITES:-all} " in " all " | *" nodes "*) ;; *) exit 0 ;; esac
 xtask/scripts/rdma-vm.sh --nodes 2 --may-crash 0 --mem 1024 --timeout 900 -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" | sed -u 's/^\[1\] //'
