@@ -74,6 +74,22 @@ pub mod transport {
 }
 
 /// What this crate adds to tonic.
+///
+/// # While the tunnel opens
+///
+/// If RDMA needs more than half of `Endpoint::connect_timeout` to start, or 2.5 s without one, the tunnel opens over TCP and moves later.
+/// If the server does not answer at all for 1 s, the first calls take gRPC. So does a call that has waited for half of its timeout.
+///
+/// # Smaller differences from gRPC
+///
+/// `docs/tonic.md` in the repository has the main ones.
+///
+/// - A channel's `remote_addr` changes when it moves from gRPC to the tunnel, as after a reconnect. Shared memory frees a client's TCP
+///   port, so another client that gets it shows a substitute port.
+/// - The caller's task polls the start of an upload, so that runs in its tracing span.
+/// - Responses have no `date` header, and the user agent is `tonic/0.14`.
+/// - HTTP/2's own tuning, such as its frame size, has no effect.
+/// - A warning that `ucrpc.Tunnel1/Call` has held its dispatcher means that no CPU was free.
 pub mod tunnel {
     /// tonic itself, for a library that accepts only its `Channel`. Such a channel speaks gRPC.
     pub use tonic as upstream;

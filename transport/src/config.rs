@@ -16,7 +16,8 @@ pub enum WaitPolicy {
     /// Spins for `spin` after the last traffic, then sleeps. This is the default, with 50 us: longer than a round trip
     /// on one host, and shorter than the time it takes to wake another core. While that finds no work, as on a core that
     /// the peer needs, it sleeps at once and only tries now and then. While an RDMA card moves its bytes, it spins for
-    /// up to 100 us longer.
+    /// up to 100 us longer. While calls follow each other closely, it also tries eight times its `spin` now and then, to outlast a
+    /// peer's slow wake-up. A `spin` of zero turns both off.
     Adaptive {
         /// How long to spin. At most 4 s.
         spin: Duration,
@@ -175,6 +176,9 @@ pub struct ConnectionConfig {
     /// heartbeat, which always wait for a paused peer.
     ///
     /// Default: none. Channels and servers use 10 minutes instead, unless [`keepalive`](Self::keepalive) was set.
+    ///
+    /// A host that is lost during a pause must miss two of TCP's probes, which takes 3 s. If its socket is full, the probes back off,
+    /// and it takes up to three times as long as the pause has lasted, but at most about 4 minutes.
     ///
     /// UCX's transport `ud` has its own timeout of 30 s. On `ucx://`, the connection to a paused peer can also end
     /// early when another peer dies or disconnects. That takes 2 s over UCX's shared memory, and 20 s over its TCP.

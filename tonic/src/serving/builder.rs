@@ -328,6 +328,9 @@ impl<L> Server<L> {
     /// Pass the service with all its layers. This builder's options and layers apply only to the tunnel. Its clients pass nothing that
     /// you do with an accepted socket, so **do not share a port on which you add TLS or check addresses in that way**.
     ///
+    /// As always with axum, gRPC requests have no `remote_addr`. To get `ConnectInfo` on both paths, serve `listener.tap_io(|_| ())` with
+    /// `into_make_service_with_connect_info`.
+    ///
     /// # Errors
     ///
     /// If the builder has `tls` or `tls_config`, which could not guard the other clients.
