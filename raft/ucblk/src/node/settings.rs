@@ -25,13 +25,14 @@ pub struct ServeOptions {
 /// The options that all nodes of a cluster should share.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Settings {
-    /// The cluster's name. A directory keeps the one that it was first started with.
+    /// The cluster's name, which keeps clusters apart. A directory keeps the one that it was first started with.
     #[arg(long, default_value = "ucblk", value_name = "NAME", value_parser = parse_name)]
     pub cluster: String,
-    /// The least election timeout in milliseconds. Writes pause for up to five times as long after a leader's death.
+    /// The least election timeout in milliseconds. Writes pause for three to five times as long after a leader's death.
+    /// Keep it above the time of a sync.
     #[arg(long, default_value_t = 150, value_name = "MS", value_parser = clap::value_parser!(u64).range(30..=60_000))]
     pub election_timeout: u64,
-    /// A volume's image is synced after this much log.
+    /// A volume's image is synced after this much log. The log takes up to about twice that.
     #[arg(long, default_value = "256M", value_name = "SIZE", value_parser = at_least_1m)]
     pub checkpoint: u64,
     /// The bytes per second at which a node copies images to other nodes.
