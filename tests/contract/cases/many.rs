@@ -11,7 +11,7 @@ use testkit::{
     scale::for_device,
     wait::{eventually, holds},
 };
-use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
+use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener, MemoryStats};
 
 use super::Case;
 use crate::{
@@ -45,6 +45,7 @@ fn many_at_once(bed: &Bed) {
     comes_to_rest(&bed.server, 1);
     comes_to_rest(&bed.client, 0);
     let before = Holdings::now();
+    let workers_before = MemoryStats::now().ucx_worker_bytes;
     // Fifty handshakes at a time are enough. The listener's queues have their own tests.
     let mut pairs = Vec::new();
     while pairs.len() < count as usize {
@@ -78,7 +79,9 @@ fn many_at_once(bed: &Bed) {
         }
     }
     let most = Holdings::now();
-    let each = most.rss.saturating_sub(before.rss) / u64::from(count);
+    // Over RC, a dispatcher starts another worker when all shares of one are taken.
+    let new_workers = MemoryStats::now().ucx_worker_bytes.saturating_sub(workers_before);
+    let each = most.rss.saturating_sub(before.rss + new_workers) / u64::from(count);
     assert!(each < 1 << 20, "{each} bytes of memory for each connection");
     for (client, _) in &pairs {
         let closing = client.sender();
