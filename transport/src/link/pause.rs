@@ -31,8 +31,7 @@ impl Link {
             Self::Ucx(link) if core.proto.begin_probe() => {
                 link.say(&Message::Ping(PROBE))?;
                 // If its card has acknowledged the PING, the path works. The PONG then waits behind the messages of other peers.
-                let has_path = io.worker_of(link.ep).is_some_and(|worker| worker.is_acknowledged(link.ep));
-                if has_path { Sign::Paused } else { Sign::Runs }
+                if link.may_have_path(io) { Sign::Paused } else { Sign::Runs }
             }
             Self::Ucx(link) => core.sign_of_kernel(&link.stream, step),
             // The kernel closes the Unix socket of a process that has ended.

@@ -146,6 +146,8 @@ pub(crate) struct UcxLink {
     /// The bytes of the pool into which bodies are being fetched.
     fetching_bytes: u64,
     silence: Silence,
+    /// The worker's count of empty polls when the path was last judged.
+    empty_polls: u64,
     has_card: bool,
     /// The tokens and lengths of the single bodies that a card has yet to read, oldest first.
     announced: VecDeque<(u64, u64)>,
@@ -193,6 +195,7 @@ impl UcxLink {
             reads: Reads::new(max_reads),
             fetching_bytes: 0,
             silence: Silence::None,
+            empty_polls: 0,
             has_card,
             announced: VecDeque::new(),
             inflight: 0,
@@ -206,6 +209,13 @@ impl UcxLink {
             early_heads: 0,
             held: BTreeMap::new(),
         }
+    }
+
+    /// Returns true if the peer's card has acknowledged all sends, or if a flood may have hidden that since the last call.
+    pub(crate) fn may_have_path(&mut self, io: &mut Io) -> bool {
+        let Some(engine) = io.engine_of(self.ep) else { return false };
+        let is_flooded = std::mem::replace(&mut self.empty_polls, engine.empty_polls) == engine.empty_polls;
+        engine.worker.is_acknowledged(self.ep) || (is_flooded && engine.worker.receives_first())
     }
 
     /// Whether large transfers or many unacknowledged bytes are under way. A message sent now may then take long to

@@ -100,6 +100,11 @@ impl Scope {
             let ports = if self.ports().is_empty() { usable } else { self.ports().len() as u64 };
             queues.divide(written, capacity.send_queues(root, usable, ports, queues.rc_buffers()), has_mlx5);
 
+            // With this setting, an older `rc_verbs` reports no progress for what it has received, and the dispatcher would fall asleep.
+            if ucx.at_least(1, 16) {
+                queues.poll_sends_always(written);
+            }
+
             // A direct read takes one port, whereas a rendezvous spreads over two. UCX 1.18 emulates its gets with messages.
             if ports == 1 && ucx.at_least(1, 19) {
                 queues.allow_direct_reads(written, tls);
@@ -534,5 +539,6 @@ fn needs(ucx: &Ucx, root: &Path, resources: &[UcxResource], queues: &Queues, eac
         for_eager: !queues.copy_eager_messages(),
         pins_targets: !ucx.at_least(1, 14),
         reads_directly: queues.reads_directly,
+        polls_sends_always: queues.polls_sends_always,
     })
 }

@@ -406,6 +406,11 @@ impl Worker {
         slot.settling.get() == 0
     }
 
+    /// Returns true if UCX sees a card's acknowledgements only when no message waits.
+    pub(crate) fn receives_first(&self) -> bool {
+        self.context().registry().is_some_and(|registry| !registry.needs.polls_sends_always)
+    }
+
     /// Returns true if an endpoint has only RC, and the peer's card has acknowledged all that it has sent. Otherwise this asks for
     /// the missing acknowledgements, so a later call may succeed.
     pub(crate) fn is_acknowledged(&self, id: EndpointId) -> bool {

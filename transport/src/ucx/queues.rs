@@ -83,6 +83,7 @@ pub(super) struct Queues {
     /// The lengths of RC's send queues, if they are divided into shares.
     lengths: Option<Lengths>,
     pub(super) reads_directly: bool,
+    pub(super) polls_sends_always: bool,
 }
 
 impl Queues {
@@ -114,7 +115,7 @@ impl Queues {
         let mut settings = user.clone();
         settings.extend(ours.iter().map(|(name, value)| (format!("UCX_{name}"), (*value).to_owned())));
         let ours = ours.into_iter().map(|(name, value)| (name, value.to_owned())).collect();
-        Self { settings, ours, lengths: None, reads_directly: false }
+        Self { settings, ours, lengths: None, reads_directly: false, polls_sends_always: false }
     }
 
     /// Sizes RC's send queues for [shares](crate::proto::shares), unless the user has sized them.
@@ -131,10 +132,13 @@ impl Queues {
         let all = all.into_iter().chain(has_mlx5.then_some(("RC_TX_MAX_BB", lengths.sends)));
         self.ours.extend(all.map(|(name, value)| (name.to_owned(), value.to_string())));
         self.lengths = Some(lengths);
+    }
 
-        // Otherwise UCX takes the completions of sends only when nothing arrives, so a flood keeps all queue pairs full.
-        if !user.keys().any(|name| name.ends_with("TX_POLL_ALWAYS")) {
+    /// Otherwise UCX takes the completions of sends only when nothing arrives, so a flood keeps all shares full.
+    pub(super) fn poll_sends_always(&mut self, user: &BTreeMap<String, String>) {
+        if self.lengths.is_some() && !user.keys().any(|name| name.ends_with("TX_POLL_ALWAYS")) {
             self.ours.push(("RC_TX_POLL_ALWAYS".into(), "y".into()));
+            self.polls_sends_always = true;
         }
     }
 

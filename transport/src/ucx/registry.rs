@@ -46,6 +46,8 @@ pub(super) struct Needs {
     pub(super) pins_targets: bool,
     /// True if the context is set up for [direct reads](crate::proto::direct).
     pub(super) reads_directly: bool,
+    /// UCX takes the completions of sends also while messages arrive.
+    pub(super) polls_sends_always: bool,
 }
 
 /// The way of a transfer between its memory and UCX.
@@ -375,6 +377,7 @@ mod tests {
             for_eager: true,
             pins_targets: true,
             reads_directly: false,
+            polls_sends_always: false,
         };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle, context.copying);

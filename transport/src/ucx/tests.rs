@@ -60,6 +60,7 @@ fn child() {
         "cm_reject" => cm::reject(),
         "rejecter" => cm::rejecter(),
         "cm_cycles" => cm::cycles(),
+        "counted" => lost::arrivals_count_as_progress(),
         "rally" => lost::rally_of_two(),
         "curve_accepting" => curve::accepting(),
         "curve_dialling" => curve::dialling(),
@@ -152,6 +153,12 @@ over! {
     connections_come_and_go: "cm_cycles" over "tcp", "all";
     curves_clients_are_served: "curve_accepting" over "tcp", "all";
     curves_servers_are_dialled: "curve_dialling" over "tcp", "all";
+}
+
+#[test]
+#[ignore = "needs the simulated card"]
+fn arrivals_over_rc_count_as_progress() {
+    run("counted", "rc");
 }
 
 /// Bytes that reveal a missing, repeated or shifted part.

@@ -79,6 +79,7 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "cargo xtask card cargo test --workspace --test verbs",
+            "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc",
             "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
@@ -89,6 +90,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         long: Long::Runs(&[
             "cargo xtask card cargo test --workspace --test verbs",
+            "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc",
             "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored",
             "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",

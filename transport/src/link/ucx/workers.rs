@@ -168,6 +168,8 @@ pub(crate) struct ManagedWorker {
     pub(crate) useless_edges: u32,
     /// Messages that arrived over shared memory while any worker was in doubt.
     heard: u64,
+    /// How often UCX has had no work.
+    pub(crate) empty_polls: u64,
 }
 
 impl ManagedWorker {
@@ -191,6 +193,7 @@ impl ManagedWorker {
             asked: None,
             useless_edges: 0,
             heard: 0,
+            empty_polls: 0,
         }
     }
 
@@ -269,6 +272,7 @@ impl ManagedWorker {
         let mut worked = false;
         for _ in 0..most {
             if self.worker.progress() == 0 {
+                self.empty_polls += 1;
                 break;
             }
             worked = true;

@@ -161,3 +161,21 @@ pub(super) fn rally_of_two() {
         ours.lost + theirs.lost
     );
 }
+
+/// A dispatcher sleeps if a progress after arming returns zero, so none that has received a message may do that.
+pub(super) fn arrivals_count_as_progress() {
+    let mut pair = Pair::proven();
+    for token in 0..20 {
+        let [sender, receiver] = &mut pair.group.workers[..] else { panic!("a pair has two workers") };
+        while receiver.poll_event().is_some() {}
+        let _ = sender.send_copy(pair.ab, b"more", [b"", b""], token).expect("sends");
+
+        let mut worked = 0;
+        while !receiver.has_events() {
+            sender.progress();
+            worked = receiver.progress();
+        }
+        assert_ne!(worked, 0, "message {token}");
+    }
+    pair.end();
+}
