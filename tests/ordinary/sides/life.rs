@@ -200,9 +200,9 @@ pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Ove
 
 const JOIN: ucrpc::raw::call::MethodName = ucrpc::raw::call::MethodName::from_static("ucrpc.example.Echo", "Join");
 
-/// The limit has room for the workers of the two main dispatchers, and no more.
+/// With one usable port, the limit has room for the workers of the two main dispatchers, and no more.
 pub async fn without_locked_memory_for_it_no_side_connection_opens(over: &'static Over) {
-    crate::registration::bed::limit_locked_memory(Some(200));
+    crate::registration::bed::limit_locked_memory(Some(100));
     let scene = Scene::with(over, |server| server, |channel| channel).await;
     large_calls(&scene).await;
     assert_eq!((scene.proxy.sides.load(SeqCst), scene.client.caller().transports()), (0, vec!["ucx"]));
