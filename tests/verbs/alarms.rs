@@ -29,6 +29,9 @@ pub async fn run() {
         client.send(Frame::new("", vec![1; 60 << 20])).await.expect("room in the queue");
     }
 
+    // This stays unread, like a request to a server whose responses wait.
+    server.send(Frame::new("request", Bytes::new())).await.expect("room in the queue");
+
     let has_arrived = || {
         let stall = client.stalled();
         let has_arrived = server.stats().frames_received > 0;
@@ -37,5 +40,5 @@ pub async fn run() {
     };
     let wait = Wait::up_to(PATIENCE).every(Duration::from_millis(5));
     wait.until("the first frame arrives", has_arrived).await;
-    wait.until("the sender reports that nobody takes it", || client.stalled().is_some()).await;
+    wait.until("a stall is reported once nothing moves", || client.stalled().is_some()).await;
 }

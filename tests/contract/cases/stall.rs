@@ -104,7 +104,7 @@ fn stalled_path(bed: &Bed) {
     let server = DispatcherConfig::default().name("stands still");
     let local = LocalDispatcher::new(suits(bed.backend, &server)).expect("a dispatcher");
     let handle = local.handle();
-    let (client, mut server) = local.block_on(async {
+    let (mut client, mut server) = local.block_on(async {
         let listen = ListenConfig::default().connection(config.clone());
         let mut listener = handle.listen(bed.backend.address(), listen).expect("listens");
         let connecting = bed.client.connect(listener.local_address(), config.clone());
@@ -113,9 +113,17 @@ fn stalled_path(bed: &Bed) {
         while !client.is_finished() {
             handle.sleep_until(Instant::now() + Duration::from_millis(1)).await;
         }
-        (client.join().expect("no panic").expect("connects"), server)
+        let client = client.join().expect("no panic").expect("connects");
+
+        // A sender that reads nothing until it can send again is not the cause.
+        server.send(Frame::new("unread", Bytes::new())).await.expect("room");
+        while client.stats().frames_received == 0 {
+            handle.sleep_until(Instant::now() + Duration::from_millis(1)).await;
+        }
+        (client, server)
     });
     let sent = fill(&client, 100_000, Stall::Path);
+    client.blocking_recv().unwrap();
     local.block_on(async {
         for i in 0..sent {
             assert_eq!(check_numbered(server.recv().await.unwrap()), (0, i));

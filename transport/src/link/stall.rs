@@ -87,7 +87,9 @@ impl ConnCore {
         use std::sync::atomic::Ordering::Relaxed;
         self.look_at = None;
         let before = self.progress;
-        let queued = !self.queue.is_empty() || backend.waits_for_credit();
+        let delivered = self.untaken().0 > 0;
+        // Transfers in progress count against the send queue, so they too can keep a server from reading.
+        let queued = !self.queue.is_empty() || backend.waits_for_credit() || (delivered && backend.unsent().opaque > 0);
         let sent = self.shared.counters.frames_sent.get();
         let unsent = if queued { backend.unsent() } else { Unsent::default() };
         let has_sent =
@@ -98,24 +100,26 @@ impl ConnCore {
             unsent,
             consumed: self.shared.consumed_frames.load(Relaxed),
             queued,
-            delivered: self.untaken().0 > 0,
+            delivered,
             blocked_since: is_blocked.then(|| before.blocked_since.unwrap_or(time)),
             warning: before.warning,
         };
         self.progress = now;
 
+        // A server reads no requests while its responses wait, so the state of what is being sent counts first.
+        let is_unread = before.delivered && now.delivered && before.consumed == now.consumed;
         let stall = if backend.waits_for_pool() {
             Some(Stall::Pool)
-        } else if before.delivered && now.delivered && before.consumed == now.consumed {
-            Some(Stall::Application)
         } else if is_blocked && self.proto.is_peer_paused() {
             Some(Stall::PeerApplication)
         } else if now.may_be_sending(time) {
-            None
-        } else if backend.waits_for_credit() {
-            Some(Stall::PeerApplication)
-        } else {
+            (is_unread && !queued).then_some(Stall::Application)
+        } else if !backend.waits_for_credit() {
             Some(Stall::Path)
+        } else if is_unread {
+            Some(Stall::Application)
+        } else {
+            Some(Stall::PeerApplication)
         };
         self.shared.set_stall(stall);
 
