@@ -53,9 +53,10 @@
 //! | `/status` | More calls wait for the workers of a concurrent server than it has workers. |
 //! | `/status` | More than 5 % of a method's recent calls fail. Ordinary answers such as `ENOENT` and `ABORTED` count only if the method has had ten calls and no success. |
 //! | `/status` | A changed certificate, key or CA file cannot be used, so the server keeps using the old one. |
+//! | `/status` | A client is silent, and holds memory. |
 //! | `/servers` | A server is down or paused, has failed three times in a row, is ejected, or has been connecting for 3 s. |
 //! | `/servers` | The name service gives no usable list. |
-//! | `/connections` | Data waits on a connection, and nothing moves. |
+//! | `/connections` | Data waits on a connection, and nothing has moved for a keepalive interval. |
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
