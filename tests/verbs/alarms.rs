@@ -1,11 +1,11 @@
 //! UCX reports no progress within a transfer, which must not make a slow one look stalled.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
 use testkit::{bed::with_long_deadlines, child, wait::Wait};
 use ucrpc::{
-    Dispatcher, DispatcherConfig,
+    Bytes, Dispatcher, DispatcherConfig,
     transport::{ConnectionConfig, Frame, Keepalive, ListenConfig},
 };
 
@@ -24,9 +24,11 @@ pub async fn run() {
     let client = near.connect(listener.local_address(), config).await.expect("a connection");
     let server = listener.accept().await.expect("a client");
 
-    // The first takes ten intervals, and all credit.
+    // The first takes all credit, and at the card's rate at least ten intervals.
+    let body = Bytes::from(vec![1; 60 << 20]);
+    let earliest_end = Instant::now() + 10 * keepalive.interval;
     for _ in 0..3 {
-        client.send(Frame::new("", vec![1; 60 << 20])).await.expect("room in the queue");
+        client.send(Frame::new("", body.clone())).await.expect("room in the queue");
     }
 
     // This stays unread, like a request to a server whose responses wait.
@@ -34,9 +36,8 @@ pub async fn run() {
 
     let has_arrived = || {
         let stall = client.stalled();
-        let has_arrived = server.stats().frames_received > 0;
-        assert!(has_arrived || stall.is_none(), "{stall:?}");
-        has_arrived
+        assert!(stall.is_none() || Instant::now() >= earliest_end, "{stall:?}");
+        server.stats().frames_received > 0
     };
     let wait = Wait::up_to(PATIENCE).every(Duration::from_millis(5));
     wait.until("the first frame arrives", has_arrived).await;
