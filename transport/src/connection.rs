@@ -364,7 +364,8 @@ impl Sender {
     /// Whether the connection is open and nobody has asked to close it.
     #[inline]
     pub fn is_open(&self) -> bool {
-        self.shared().phase() == Phase::Open
+        // The error is visible before the phase changes.
+        self.shared().phase() == Phase::Open && self.shared().end().is_none()
     }
 
     /// The error that ended the connection. `None` while it is alive.

@@ -521,3 +521,21 @@ pub(crate) fn too_large(shared: &Shared, frame: &Frame, len: u64) -> Option<Erro
         ),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Error, ErrorKind, ListenConfig};
+
+    #[test]
+    fn a_connection_that_shows_its_error_is_not_open() {
+        let on = Dispatcher::spawn(DispatcherConfig::default()).expect("a dispatcher");
+        let listener = on.listen("tcp://127.0.0.1:0", ListenConfig::default()).expect("a port");
+        let client =
+            on.connect(listener.local_address(), ConnectionConfig::default()).blocking().expect("a connection");
+        assert!(client.is_open());
+
+        // This is the first step of `finish`.
+        client.shared().end.set(Error::new(ErrorKind::PeerClosed, "closed")).expect("the first error");
+        assert!(client.error().is_some() && !client.is_open());
+    }
+}
