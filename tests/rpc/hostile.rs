@@ -375,6 +375,11 @@ fn end(stream: TcpStream, reset: bool) {
 /// The server closes an idle connection, and the client sends the next call before it notices. No handler can have run,
 /// so the channel repeats the call on a new connection.
 fn a_call_is_repeated_if_the_server_closed_the_idle_connection(bed: &Bed) {
+    // A dispatcher that is held up notices the close before it sends, and then needs only one attempt.
+    assert!((0..20).any(|_| repeats_call_after_close(bed)));
+}
+
+fn repeats_call_after_close(bed: &Bed) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let channel = Channel::builder(format!("tcp://{}", listener.local_addr().unwrap())).on(&bed.client);
     let channel = channel.connect_lazy().unwrap();
@@ -392,7 +397,8 @@ fn a_call_is_repeated_if_the_server_closed_the_idle_connection(bed: &Bed) {
     let id = id_of(&read_frame(&mut next).unwrap());
     next.write_all(&response(id, b"\x0a\x02ok", b"")).unwrap();
     let answer = hear.recv().unwrap().unwrap();
-    assert_eq!((answer.payload.clone(), answer.stats().attempts), (Bytes::from("ok"), 2));
+    assert_eq!(answer.payload, "ok");
+    answer.stats().attempts == 2
 }
 
 /// The server dies after each byte of the request. The call ends once, with an error.
