@@ -411,8 +411,9 @@ impl Core {
         let (why, moved) = match elsewhere {
             Some(to) => ("another dispatcher serves the connection", Some((to, stream))),
             None => {
-                let _ = conn.core.shared.info.set(info);
+                // A client counts as connected once it sees the info, and then takes the socket.
                 conn.core.shared.give_socket(Socket { fd: stream.into(), ahead: ahead.clone() });
+                let _ = conn.core.shared.info.set(info);
                 ("the application has taken the socket", None)
             }
         };

@@ -524,6 +524,8 @@ pub(crate) fn too_large(shared: &Shared, frame: &Frame, len: u64) -> Option<Erro
 
 #[cfg(test)]
 mod tests {
+    use std::{net::TcpListener, sync::mpsc, thread, time::Duration};
+
     use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Error, ErrorKind, ListenConfig};
 
     #[test]
@@ -537,5 +539,25 @@ mod tests {
         // This is the first step of `finish`.
         client.shared().end.set(Error::new(ErrorKind::PeerClosed, "closed")).expect("the first error");
         assert!(client.error().is_some() && !client.is_open());
+    }
+
+    #[test]
+    fn a_byte_stream_has_its_socket_before_it_counts_as_connected() {
+        let on = Dispatcher::spawn(DispatcherConfig::default()).expect("a dispatcher");
+        let (resume, paused) = mpsc::sync_channel(0);
+        on.spawn_task(move || async move { paused.iter().for_each(|()| {}) });
+        resume.send(()).expect("the task runs");
+
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = format!("tcp://{}", listener.local_addr().expect("it is bound"));
+        let client = on.connect(address.as_str(), ConnectionConfig::default().byte_stream(true)).into_connection();
+
+        // The dispatcher stops at this lock when it hands the socket over.
+        let socket = client.shared().socket.lock();
+        drop(resume);
+        let _server = listener.accept().expect("a client");
+        thread::sleep(Duration::from_millis(100));
+        assert!(client.info().is_none());
+        drop(socket);
     }
 }
