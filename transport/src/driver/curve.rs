@@ -143,8 +143,8 @@ impl Core {
         self.settle(key, Ok(()));
     }
 
-    /// Turns a client away for lack of room, by accepting the request and closing the connection. UCX 1.13 with
-    /// assertions aborts if it rejects a request and another worker of the process then reuses the descriptor.
+    /// Turns a client away for lack of room, by accepting the request and closing the connection. UCX before 1.18
+    /// can abort if it rejects a request and the descriptor is reused at once.
     fn turn_away(&mut self, worker: WorkerId, request: ConnRequest) {
         self.io.shared.counters.accept_pauses.add(1);
         let most = self.io.shared.config.max_connections.saturating_add(MAX_TURNED_AWAY);

@@ -156,6 +156,16 @@ impl Worker {
     /// Stops listening. Rejects the connection requests that wait.
     pub(crate) fn close_listener(&mut self, listener: CmListener) {
         self.close_listener_at(listener.index);
+        self.drain_missed_events();
+    }
+
+    /// Lets UCX discard the events of sockets that it has just closed.
+    ///
+    /// If UCX's thread finds the worker locked, it queues the event by its descriptor until the next progress. Before 1.18, the entry
+    /// outlives the socket and reaches the next one with that number, which fails an assertion. A client that UCX's thread accepts
+    /// just before this call still does that, so the dispatcher rejects requests only as a last resort.
+    fn drain_missed_events(&mut self) {
+        self.progress();
     }
 
     fn close_listener_at(&mut self, index: usize) {
@@ -204,6 +214,7 @@ impl Worker {
     pub(crate) fn reject_cm(&mut self, request: ConnRequest) {
         if let Ok(number) = self.own_number(request) {
             self.reject_number(number);
+            self.drain_missed_events();
         }
     }
 

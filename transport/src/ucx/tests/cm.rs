@@ -96,7 +96,10 @@ pub(super) fn accept_and_talk() {
     group.end();
 }
 
-const WAYS: [&str; 4] = ["reject", "drop", "thread", "listener"];
+/// Whether a rejection leaves an event behind depends on UCX's own thread, so each way is tried several times.
+fn ways() -> impl Iterator<Item = &'static str> {
+    ["reject", "drop", "thread", "listener"].into_iter().cycle().take(20)
+}
 
 /// A process that accepts nobody. It rejects the request, drops it, drops it on another thread, or closes the listener
 /// first.
@@ -105,9 +108,13 @@ const WAYS: [&str; 4] = ["reject", "drop", "thread", "listener"];
 /// manager, and one reuses the descriptor of a connection that the other rejected.
 pub(super) fn rejecter() {
     let mut group = Group::of(1);
-    for how in WAYS {
+    for how in ways() {
         let listener = group.workers[0].listen_cm(loopback(0)).expect("listens");
         println!("PORT {}", listener.addr().port());
+        // Before the next progress, UCX's thread accepts the client with the descriptor of the one that was rejected last.
+        wait_for_client();
+        std::thread::sleep(Duration::from_millis(10));
+
         let request = group.until("a connection request", |_, event| match event {
             Event::ConnRequest { request, .. } => Some(request),
             other => panic!("unexpected: {other:?}"),
@@ -120,25 +127,22 @@ pub(super) fn rejecter() {
                 group.workers[0].close_listener(listener);
                 let error = group.workers[0].accept_cm(request).expect_err("too late");
                 assert_eq!(error.kind(), ErrorKind::Closed);
-                println!("CLOSED ");
                 continue;
             }
         }
-        // The client says when it has learnt of the rejection.
-        let heard = std::thread::spawn(|| {
-            let mut line = String::new();
-            std::io::stdin().read_line(&mut line).expect("text");
-        });
-        while !heard.is_finished() {
-            group.spin(10);
+        if how != "reject" {
+            group.spin(1);
         }
-        heard.join().expect("hears");
         group.workers[0].close_listener(listener);
     }
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).expect("text");
+    println!("CLOSED ");
+    wait_for_client();
     group.end();
     println!("ENDED ");
+}
+
+fn wait_for_client() {
+    std::io::stdin().read_line(&mut String::new()).expect("text");
 }
 
 /// The client learns of a rejection, in whichever way it happens.
@@ -146,20 +150,20 @@ pub(super) fn reject() {
     let mut group = Group::of(1);
     let mut server = Peer::start("rejecter");
     let mut port = 0;
-    for how in WAYS {
+    for how in ways() {
         port = server.hear("PORT ").parse().expect("a port");
         let client = group.workers[0].connect_cm(loopback(port)).expect("dials");
+        server.say("dialled");
         let error = group.until(how, |_, event| match event {
             Event::EndpointFailed { ep, error } if ep == client => Some(error),
             other => panic!("{how}: unexpected: {other:?}"),
         });
         assert_eq!(error.kind(), ErrorKind::Refused, "{how}: {error}");
         group.workers[0].close(client);
-        if how == "listener" {
-            server.hear("CLOSED ");
-        }
-        server.say("heard");
     }
+    server.hear("CLOSED ");
+    server.say("heard");
+
     // The client also learns that nobody listens.
     match group.workers[0].connect_cm(loopback(port)) {
         Ok(client) => {
