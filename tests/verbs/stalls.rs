@@ -4,7 +4,8 @@
 
 use std::{
     ffi::{CStr, c_char, c_int},
-    sync::{Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
+    task::{Context, Wake, Waker},
     time::{Duration, Instant},
 };
 
@@ -15,7 +16,7 @@ use testkit::{
     wait::{holds, until},
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncReadExt, AsyncWriteExt, ReadBuf},
     net::TcpStream,
 };
 use ucrpc::{
@@ -40,6 +41,7 @@ mod hello {
 const OVER_RDMA: [&str; 7] = ["pin", "memory", "ucx-start", "rails", "worker", "watchdog", "unpack"];
 const FOR_HTTP: [&str; 2] = ["http", "json"];
 const OVER_TLS: [&str; 5] = ["tls", "resolve", "names", "side", "cl-side"];
+const FOR_STREAMS: [&str; 2] = ["net", "net-watch"];
 /// These start before their connections, so a task stalls them. `server` stands for those with a number.
 const DISPATCHERS: [&str; 3] = ["server", "tokio", "client"];
 
@@ -169,7 +171,59 @@ async fn post_json(server: &Server) {
     assert!(response.contains(" 200 OK"), "{response}");
 }
 
+/// The dispatchers of `ucrpc-net` take no tasks, so a waker stalls them.
+struct StallingWaker;
+
+impl Wake for StallingWaker {
+    fn wake(self: Arc<Self>) {
+        assert!(std::thread::current().name().is_some_and(|name| name.starts_with("ucrpc-net")));
+        stall();
+    }
+}
+
+/// Stalls a thread of `ucrpc-net` while a writer waits for room in its stream.
+async fn stream_with_stalled(kind: &str) {
+    // Only streams over TCP are watched.
+    let is_watcher = kind == "net-watch";
+    if is_watcher {
+        STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
+    }
+    let scheme = if is_watcher { "tcp" } else { "auto" };
+    let listener = ucrpc_net::TcpListener::bind(format!("{scheme}://127.0.0.1:0")).await.expect("a listener");
+    let connecting = ucrpc_net::TcpStream::connect(format!("{scheme}://{}", listener.local_addr().expect("a port")));
+    let (mut writer, (mut reader, _)) = tokio::try_join!(connecting, listener.accept()).expect("a stream");
+    writer.write_u8(0).await.expect("a first write");
+    reader.read_u8().await.expect("a first read");
+
+    if is_watcher {
+        writer.set_keepalive(Some(ucrpc_net::Keepalive::default())).expect("a socket");
+    } else {
+        assert!(reader.socket().is_none(), "no rdma: {:?}", reader.info());
+        let waker = Waker::from(Arc::new(StallingWaker));
+        assert!(reader.poll_peek(&mut Context::from_waker(&waker), &mut ReadBuf::new(&mut [0])).is_pending());
+    }
+
+    let sent = b"seven b".repeat(2 << 20);
+    let mut received = Vec::new();
+    let write = async {
+        writer.write_all(&sent).await?;
+        writer.shutdown().await
+    };
+    let read = async {
+        until("the stall begins", || STALLED_UNTIL.lock().expect("no panic").is_some()).await;
+        outlast_stall().await;
+        // The thread must not take the time that it has missed for the peer's silence.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        reader.read_to_end(&mut received).await
+    };
+    tokio::try_join!(write, read).expect("the stream stays");
+    assert!(received == sent);
+}
+
 pub async fn run_with_stalled(kind: &str) {
+    if FOR_STREAMS.contains(&kind) {
+        return stream_with_stalled(kind).await;
+    }
     if !DISPATCHERS.contains(&kind) {
         STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
     }
@@ -210,7 +264,8 @@ pub fn trials() -> Vec<Trial> {
 /// The processes mostly sleep, so they run at the same time.
 pub fn run() {
     let start = |kind: &&'static str| (*kind, Peer::start("stalled", kind));
-    let mut all: Vec<_> = OVER_RDMA.iter().chain(&FOR_HTTP).chain(&OVER_TLS).chain(&DISPATCHERS).map(start).collect();
+    let kinds = OVER_RDMA.iter().chain(&FOR_HTTP).chain(&OVER_TLS).chain(&FOR_STREAMS).chain(&DISPATCHERS);
+    let mut all: Vec<_> = kinds.map(start).collect();
     let failed: Vec<_> = all.iter_mut().filter_map(|(kind, peer)| (!peer.wait().success()).then_some(*kind)).collect();
     assert!(failed.is_empty(), "{failed:?}");
 }

@@ -1,6 +1,12 @@
 //! What a peer can do to a segment, and which descriptors are refused.
 
-use std::{mem::MaybeUninit, os::fd::OwnedFd};
+use std::{
+    io::Write,
+    mem::MaybeUninit,
+    net::{TcpListener, TcpStream},
+    os::fd::OwnedFd,
+    time::{Duration, Instant},
+};
 
 use rustix::{
     fs::{FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, ftruncate, memfd_create},
@@ -89,6 +95,25 @@ fn descriptors_that_could_end_the_process_are_refused() {
     fcntl_add_seals(&huge, SealFlags::SHRINK | SealFlags::FUTURE_WRITE).expect("sealed");
     let error = PeerSegment::open(huge, 2 << 20).err().expect("refused");
     assert!(error.text().contains("huge pages"), "{error}");
+}
+
+#[test]
+fn a_descriptor_whose_close_blocks_stalls_only_the_closing_thread() {
+    const LINGER: Duration = Duration::from_secs(60);
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let started = Instant::now();
+
+    // The second one arrives while the first still occupies its thread.
+    for _ in 0..2 {
+        let mut socket = TcpStream::connect(listener.local_addr().expect("a port")).expect("a socket");
+        socket.set_nonblocking(true).expect("a socket");
+        while socket.write(&[0; 4096]).is_ok() {}
+        socket2::SockRef::from(&socket).set_linger(Some(LINGER)).expect("a socket");
+
+        let error = PeerSegment::open(socket.into(), LEN).err().expect("refused");
+        assert!(error.text().contains("not a memfd"), "{error}");
+        assert!(started.elapsed() < LINGER / 2, "the refusal has waited for the close");
+    }
 }
 
 #[test]
