@@ -129,6 +129,7 @@ pub(crate) fn run(args: &Compare) -> Done {
         report::Head::new(machine, &setup, runner.results.ucx.clone(), args.addr.as_ref().map(Address::to_string));
     head.print(args.json)?;
     let results = runner.measure(rounds);
+    candidates::remove_sockets();
     if args.json {
         report::json(&results)?.iter().try_for_each(|line| out::line(line))?;
     } else {

@@ -109,6 +109,17 @@ fn wrong_arguments_are_refused_and_the_message_lists_the_transports() {
 }
 
 #[test]
+fn no_socket_file_stays() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let env = [("TMPDIR", dir.path().to_str().expect("text")), ("UCRPC_UCX_LIBRARY", "none")];
+    let all = json(&compare(&["--rounds", "1", "--only", "unix,memory", "--json"], &env));
+    assert_eq!(points(&all).len(), 4, "{all:?}");
+
+    let left: Vec<_> = std::fs::read_dir(dir.path()).expect("it exists").collect();
+    assert!(left.is_empty(), "{left:?}");
+}
+
+#[test]
 fn a_time_limit_ends_the_rounds() {
     let output = compare(&["--only", "unix", "--rounds", "1000", "--time-limit", "0.5"], &[]);
     let text = stdout(&output);

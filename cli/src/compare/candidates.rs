@@ -1,6 +1,6 @@
 //! The transports that are compared.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ucrpc::Address;
 
@@ -118,13 +118,23 @@ impl Candidate {
     }
 }
 
+fn socket(extension: &str) -> PathBuf {
+    std::env::temp_dir().join(format!("ucrpc-compare-{}.{extension}", std::process::id()))
+}
+
+/// Removes the socket files of the local servers, which exit without closing their listeners.
+pub(crate) fn remove_sockets() {
+    for extension in ["sock", "sock.raw", "shm", "shm.raw"] {
+        let _ = std::fs::remove_file(socket(extension));
+    }
+}
+
 /// Every transport that may work on this machine.
 pub(crate) fn all() -> Vec<Candidate> {
-    let socket = std::env::temp_dir().join(format!("ucrpc-compare-{}.sock", std::process::id()));
     let mut candidates = vec![
         Candidate::stream("tcp://127.0.0.1:0".to_owned(), Baseline::Tcp),
-        Candidate::stream(format!("unix://{}", socket.display()), Baseline::Unix),
-        Candidate::shared_memory(format!("shm://{}", socket.with_extension("shm").display())),
+        Candidate::stream(format!("unix://{}", socket("sock").display()), Baseline::Unix),
+        Candidate::shared_memory(format!("shm://{}", socket("shm").display())),
         Candidate::ucx("ucx over tcp".to_owned(), &[("UCX_TLS", "tcp")], "tcp"),
         Candidate::ucx("ucx over shared memory".to_owned(), &[("UCX_TLS", "posix")], "posix"),
     ];

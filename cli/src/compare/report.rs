@@ -119,7 +119,7 @@ impl Head {
     }
 
     fn ucx(&self) -> String {
-        self.ucx.as_ref().map_or_else(|| "no usable UCX".to_owned(), |version| format!("UCX {version}"))
+        self.ucx.as_ref().map_or_else(|| "no UCX loaded".to_owned(), |version| format!("UCX {version}"))
     }
 
     /// One line for a picture.
