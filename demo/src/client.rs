@@ -51,7 +51,7 @@ async fn use_store(address: String, files: Vec<File>) -> Result<Outcome> {
     let info = store.0.connection_infos().pop().ok_or("the connection has closed")?;
     // The simulated card also slows down the other transports, because it counts each copy.
     let cost = match counts_before.zip(CardCounts::read()?) {
-        Some(_) if info.transport == Transport::Tcp => "no RDMA".to_owned(),
+        Some(_) if info.transport == Transport::Tcp => "not timed".to_owned(),
         Some((before, after)) => format!("{} reads, {} sends", after.reads - before.reads, after.sends - before.sends),
         None => format!("{} ms", took.as_millis()),
     };

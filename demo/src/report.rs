@@ -1,5 +1,7 @@
 //! Prints the two tables. All of it fits 30 lines of 100 columns.
 
+use std::io::{self, Write};
+
 use crate::{
     case::Case,
     outcome::{Outcome, SIZES},
@@ -9,8 +11,8 @@ const COLUMNS: usize = 100;
 const INDENT: &str = "        ";
 
 pub(crate) fn introduction() {
-    println!("A client stores files in a server, fetches them again, and compares each byte. Both are processes");
-    println!("of this host. The \"remote\" servers refuse shared memory, as they would on another host.\n");
+    print_line("A client stores files in a server, fetches them again, and compares each byte. Both are processes");
+    print_line("of this host. The \"remote\" servers refuse shared memory, as they would on another host.\n");
     files_row(["address", "server", "transport", "checked", "cost"]);
 }
 
@@ -23,7 +25,7 @@ fn server(case: Case) -> &'static str {
 }
 
 fn files_row([address, server, transport, checked, cost]: [&str; 5]) {
-    println!("{}", format!("{address:<8} {server:<22} {transport:<17} {checked:<18} {cost}").trim_end());
+    print_line(format!("{address:<8} {server:<22} {transport:<17} {checked:<18} {cost}").trim_end());
 }
 
 pub(crate) fn files(case: Case, outcome: &Outcome) {
@@ -43,12 +45,12 @@ pub(crate) fn note(text: &str) {
     let mut line = INDENT.to_owned();
     for word in text.split_whitespace() {
         if line != INDENT && line.len() + 1 + word.len() > COLUMNS {
-            println!("{line}");
+            print_line(&line);
             line.truncate(INDENT.len());
         }
         line.extend([" ", word]);
     }
-    println!("{line}");
+    print_line(&line);
 }
 
 pub(crate) fn latencies(outcomes: &[Outcome]) {
@@ -57,13 +59,13 @@ pub(crate) fn latencies(outcomes: &[Outcome]) {
         return;
     }
 
-    println!("\nThe median latency of an echo, one call at a time, with the p99 in brackets:\n");
+    print_line("\nThe median latency of an echo, one call at a time, with the p99 in brackets:\n");
     latency_row("transport", SIZES.map(|(name, _)| name));
     for outcome in timed {
         latency_row(&outcome.transport, outcome.latencies.iter().map(String::as_str));
     }
     if is_machine_busy() == Some(true) {
-        println!("\nOther programs keep this machine busy, so these times include waiting for a core.");
+        print_line("\nOther programs keep this machine busy, so these times include waiting for a core.");
     }
 }
 
@@ -75,9 +77,11 @@ fn is_machine_busy() -> Option<bool> {
 }
 
 fn latency_row<'a>(transport: &str, cells: impl IntoIterator<Item = &'a str>) {
-    print!("{transport:<15}");
-    for cell in cells {
-        print!(" {cell:>19}");
-    }
-    println!();
+    let cells: Vec<_> = cells.into_iter().map(|cell| format!("{cell:>19}")).collect();
+    print_line(&format!("{transport:<15} {}", cells.join(" ")));
+}
+
+/// Unlike `println!`, this does not panic when a reader such as `head` has left.
+fn print_line(text: &str) {
+    let _ = writeln!(io::stdout(), "{text}");
 }

@@ -25,7 +25,8 @@ pub(crate) enum Card<'a> {
 }
 
 pub(crate) fn run(card: Card<'_>) -> Result<()> {
-    let folder = tempfile::tempdir()?;
+    // If a signal ends the run, `cargo clean` removes these files.
+    let folder = tempfile::tempdir_in(std::env::current_exe()?.with_file_name(""))?;
     files::write(folder.path())?;
     let key = cluster_key()?;
 
@@ -41,7 +42,7 @@ pub(crate) fn run(card: Card<'_>) -> Result<()> {
         match run_client(case, card, folder.path(), key.path()) {
             Ok(outcome) => {
                 report::files(case, &outcome);
-                if let (Case::Rdma, Card::Simulated { .. }) = (case, card) {
+                if let (Case::Rdma, Card::Simulated { .. }, None) = (case, card, &outcome.fallback_reason) {
                     report::note("The card is simulated, so its operations are counted instead of timed.");
                 }
                 outcomes.push(outcome);
@@ -76,6 +77,8 @@ fn run_client(case: Case, card: Card<'_>, folder: &Path, key: &Path) -> Result<O
         Card::Simulated { program, args } if case.is_remote() => {
             let mut command = Command::new(program);
             command.args(args).arg(this_program);
+            // These describe the cards of the user's cluster.
+            command.env_remove("UCX_NET_DEVICES").env_remove("UCX_IB_GID_INDEX");
             command
         }
         _ => Command::new(this_program),

@@ -1,6 +1,6 @@
 //! Runs `cargo xtask demo` with this build of its program.
 
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_demo");
 
@@ -30,7 +30,8 @@ fn expect<const N: usize>(output: &Output, exit_code: i32, beginnings: [&str; N]
 #[test]
 #[ignore = "needs a UCX with verbs, and their headers"]
 fn files_take_each_transport_and_the_simulated_card_has_counts_but_no_times() {
-    let output = xtask_demo().arg("--simulate").output().expect("cargo starts");
+    let of_a_cluster = [("UCX_NET_DEVICES", "mlx5_0:1"), ("UCX_IB_GID_INDEX", "3")];
+    let output = xtask_demo().arg("--simulate").envs(of_a_cluster).output().expect("cargo starts");
     let rdma = "auto:// remote RDMA (rc_verbs) 104 files, 67 MB";
     let reason = "It fell back by itself: the peer has no ucx";
     let [_, _, counts, ..] = expect(&output, 0, [TCP, SHARED_MEMORY, rdma, "The card is simulated", FALLBACK, reason]);
@@ -44,12 +45,19 @@ fn files_take_each_transport_and_the_simulated_card_has_counts_but_no_times() {
 #[test]
 fn without_ucx_it_says_so_and_goes_on() {
     let output = xtask_demo().env("UCRPC_UCX_LIBRARY", "none").output().expect("cargo starts");
-    let missing = "RDMA needs a UCX with verbs";
+    let missing = "RDMA needs a UCX with verbs, and UCRPC_UCX_LIBRARY names none";
     expect(&output, 0, [TCP, SHARED_MEMORY, "auto:// remote NOT RUN", missing, FALLBACK, "It fell back by itself:"]);
 
     for latencies in expect(&output, 0, ["TCP", "shared memory"]) {
         assert_eq!(latencies.matches(" us (").count(), 3, "{latencies}");
     }
+}
+
+#[test]
+fn a_reader_may_leave_early() {
+    let mut demo = xtask_demo().env("UCRPC_UCX_LIBRARY", "none").stdout(Stdio::piped()).spawn().expect("cargo starts");
+    drop(demo.stdout.take());
+    assert!(demo.wait().expect("our child").success());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `cargo xtask demo`: finds a card for the program in `demo/`, and runs it. With options, it compares all transports instead.
 
 use std::{
+    io::{self, Write},
     path::PathBuf,
     process::{Command, ExitCode},
 };
@@ -12,12 +13,15 @@ use crate::{
     rdma_report::has_active_port,
     run::{self, Mode},
     shell::command,
-    verbs,
+    ucx, verbs,
     workspace::root,
 };
 
-const NO_VERBS: &str = "RDMA needs a UCX with verbs, and their headers: apt-get install libucx0 libibverbs-dev. \
-                        If UCRPC_UCX_LIBRARY is set, it must name such a UCX.";
+const NO_VERBS: &str = "RDMA needs a UCX with verbs, and their headers: apt-get install libucx0 libibverbs-dev.";
+const CHOSEN_WITHOUT_VERBS: &str =
+    "RDMA needs a UCX with verbs, and UCRPC_UCX_LIBRARY names none. Correct or unset that variable.";
+const NEXT_STEP: &str = "For throughput, more transports and their baselines, run `cargo xtask demo -- --size 64,4k,1M`.\n\
+                         It builds the command-line tool first, which takes some minutes.";
 
 /// Arguments of `cargo xtask demo`.
 #[derive(clap::Args)]
@@ -43,7 +47,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
 fn move_files(args: &Args) -> Result<ExitCode, String> {
     let is_real = !args.simulate && has_active_port();
     let needs = if is_real { &[VERBS_UCX] } else { card::NEEDS };
-    if !args.no_install {
+    // A download never replaces the UCX that the user has chosen.
+    let is_chosen_without_verbs = ucx::is_chosen() && !verbs::has_ucx();
+    if !args.no_install && !is_chosen_without_verbs {
         install(needs);
     }
 
@@ -51,7 +57,9 @@ fn move_files(args: &Args) -> Result<ExitCode, String> {
         Some(program) => command(program),
         None => build("-p demo", "demo")?,
     };
-    if needs.iter().any(|need| !need.is_met()) {
+    if is_chosen_without_verbs {
+        demo.args(["missing", CHOSEN_WITHOUT_VERBS]);
+    } else if needs.iter().any(|need| !need.is_met()) {
         demo.args(["missing", NO_VERBS]);
     } else if is_real {
         demo.arg("real").envs(verbs::variables());
@@ -61,9 +69,9 @@ fn move_files(args: &Args) -> Result<ExitCode, String> {
         demo.arg("simulated").arg(xtask).args(["card", "--no-install", "prlimit", "--memlock=1073741824"]);
     }
 
-    println!();
+    print_line("");
     let code = exit_code(&mut demo)?;
-    println!("\nFor throughput, more transports and their baselines, run `cargo xtask demo -- --size 64,4k,1M`.");
+    print_line(&format!("\n{NEXT_STEP}"));
     Ok(code)
 }
 
@@ -74,13 +82,24 @@ fn compare(args: &Args) -> Result<ExitCode, String> {
     // This builds only what `ucrpc perf` needs.
     let mut ucrpc = build("-p ucrpc-cli --no-default-features", "ucrpc")?;
 
-    println!("\n$ ucrpc perf compare --quick {}", args.more.join(" "));
-    let code = exit_code(ucrpc.args(["perf", "compare", "--quick"]).args(&args.more))?;
-    for need in [ANY_UCX, UCX_UTILS].into_iter().filter(|need| !need.is_met()) {
-        println!("\nfor more figures: {}", need.remedy());
+    let mut words = vec!["perf", "compare", "--quick"];
+    words.extend(args.more.iter().map(String::as_str).filter(|word| *word != "--quick"));
+    print_line(&format!("\n$ ucrpc {}", words.join(" ")));
+    let code = exit_code(ucrpc.args(&words))?;
+    if code != ExitCode::SUCCESS {
+        return Ok(code);
     }
-    println!("\nfor figures to publish, run `cargo install --path cli`, and `ucrpc perf compare` without --quick");
+
+    for need in [ANY_UCX, UCX_UTILS].into_iter().filter(|need| !need.is_met()) {
+        print_line(&format!("\nfor more figures: {}", need.remedy()));
+    }
+    print_line("\nfor figures to publish, run `cargo install --path cli`, and `ucrpc perf compare` without --quick");
     Ok(code)
+}
+
+/// Unlike `println!`, this does not panic when a reader such as `head` has left.
+fn print_line(text: &str) {
+    let _ = writeln!(io::stdout(), "{text}");
 }
 
 /// Builds with these options of cargo, and returns the command that runs the program.
