@@ -22,7 +22,7 @@ impl Deadline {
     }
 
     /// The deadline of a request that arrived at `received`. As for brpc's clients, zero and negative values mean none.
-    #[inline]
+    #[inline(always)]
     pub fn from_wire(timeout_ms: Option<i32>, received: Instant) -> Self {
         match timeout_ms.and_then(|ms| u64::try_from(ms).ok()) {
             None | Some(0) => Self::NEVER,

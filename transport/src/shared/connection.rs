@@ -251,6 +251,7 @@ impl Shared {
     }
 
     /// The error that ended the connection. `None` while the connection is alive.
+    #[inline]
     pub(crate) fn end(&self) -> Option<&Error> {
         self.end.get()
     }

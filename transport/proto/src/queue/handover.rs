@@ -234,6 +234,7 @@ impl<L: Loop> Handover<L> {
     }
 
     /// Counts a caller that begins to wait. With a `waker`, it may become the leader.
+    #[inline(always)]
     pub fn enter(self: &Arc<Self>, waker: Option<&Waker>) -> Waiter<L> {
         self.waiters.fetch_add(1, Relaxed);
         fence(SeqCst);
