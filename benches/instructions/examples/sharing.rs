@@ -42,6 +42,10 @@ const CHANNELS: usize = 2;
 /// How many calls of each channel are counted. As many come first, to fill the caches and pools.
 const CALLS: usize = 256;
 
+/// An instruction that writes to a line at most so often does not make it shared. Otherwise, a single wait for the usual program's
+/// mutex would count against all calls, because the other thread then writes to the memory that they reuse.
+const RARE_WRITES: u64 = 3;
+
 const CACHE_LINE: u64 = 64;
 
 /// Where valgrind loads the program. `addr2line` needs addresses without it.
@@ -209,7 +213,7 @@ impl Writes {
     /// How often each instruction has written to a line that more than one thread writes to.
     fn shared(&self) -> BTreeMap<u64, u64> {
         let is_shared = |line: &&HashMap<Writer, u64>| {
-            let mut threads = line.keys().map(|writer| writer.thread);
+            let mut threads = line.iter().filter(|(_, count)| **count > RARE_WRITES).map(|(writer, _)| writer.thread);
             let first = threads.next();
             threads.any(|thread| Some(thread) != first)
         };
