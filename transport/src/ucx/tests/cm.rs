@@ -96,7 +96,7 @@ pub(super) fn accept_and_talk() {
     group.end();
 }
 
-/// Whether a rejection leaves an event behind depends on UCX's own thread, so each way is tried several times.
+/// Repeats each way of rejecting, because a stale event needs a race with UCX's async thread.
 fn ways() -> impl Iterator<Item = &'static str> {
     ["reject", "drop", "thread", "listener"].into_iter().cycle().take(20)
 }
