@@ -42,7 +42,7 @@ const CHANNELS: usize = 2;
 /// How many calls of each channel are counted. As many come first, to fill the caches and pools.
 const CALLS: usize = 256;
 
-/// An instruction that writes to a line at most so often does not make it shared. Otherwise, a single wait for the usual program's
+/// Up to this many writes by one instruction do not make a line shared. Otherwise, a single wait for the usual program's
 /// mutex would count against all calls, because the other thread then writes to the memory that they reuse.
 const RARE_WRITES: u64 = 3;
 

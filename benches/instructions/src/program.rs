@@ -211,7 +211,7 @@ impl Clone for Caller {
 impl Caller {
     /// Connects on the dispatcher `on` or on the default ones, and makes sure that calls use the transport to be measured.
     pub(crate) async fn connect(shape: Shape, transport: &str, address: &str, on: Option<&Dispatcher>) -> Self {
-        // This also limits connecting. A server whose memory accesses valgrind logs needs about a minute to start UCX.
+        // This also limits connecting. Under valgrind's lackey, a server needs about a minute to start UCX.
         let mut channel = Channel::builder(address).timeout(TIMEOUT * 5);
         if let Some(on) = on {
             channel = channel.on(on);
