@@ -313,6 +313,10 @@ impl Conn {
     fn on_call_frame(&self, meta: &Meta<'_>, head: &Bytes, body: Bytes, layout: Layout, answers: &mut Answers) {
         let (id, len) = (meta.correlation_id, layout.frame_len());
         self.note(meta);
+        // In tonic's tunnel, even the error of a handler travels as a success.
+        if meta.response.is_none_or(|response| response.error_code != 0) {
+            self.streams.link.iter().for_each(|link| link.note_automatic_frame());
+        }
         if meta.request.is_some() {
             self.counters.stray_frames.fetch_add(1, Ordering::Relaxed);
             return;

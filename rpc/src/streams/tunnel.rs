@@ -40,6 +40,10 @@ impl Streams {
     /// Handles a frame of a connection that has a link.
     #[inline(never)]
     pub(super) fn on_tunnel_frame(&self, link: &Arc<Link>, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+        if data.is_empty() {
+            link.note_automatic_frame();
+        }
+
         match Control::of(meta) {
             Some((Control::Settings, window)) => {
                 if self.budget.set(link.budget.clone()).is_ok() {

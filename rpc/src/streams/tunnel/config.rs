@@ -27,7 +27,7 @@ pub struct TunnelConfig {
 /// An HTTP/2 keepalive.
 #[derive(Debug, Clone, Copy)]
 pub struct Pings {
-    /// The time from an answer to the next ping.
+    /// How long the peer's runtime must be silent before a ping.
     pub interval: Duration,
     /// How long an answer may take.
     pub timeout: Duration,

@@ -15,7 +15,7 @@ use super::outlet::Outlet;
 use crate::alarm::until;
 use crate::wire::tunnel::Control;
 
-/// The timeout passes in so many steps. If this process is paused itself, it loses only one of them.
+/// The interval and the timeout pass in so many steps. If this process is paused itself, it loses only one of them.
 const STEPS: u32 = 4;
 
 /// A peer that has sent this many bytes in a step is at work, and its answer waits behind its messages.
@@ -27,13 +27,15 @@ pub(super) struct Keepalive {
     asked: AtomicU64,
     /// The last ping that the peer has answered.
     answered: watch::Sender<u64>,
+    /// How many of the peer's frames its dispatcher may have sent without its runtime.
+    pub(super) automatic_frames: AtomicU64,
     pub(super) has_expired: AtomicBool,
 }
 
 impl Keepalive {
     pub(super) fn new(outlet: Arc<Outlet>) -> Arc<Self> {
-        let (asked, answered, has_expired) = Default::default();
-        Arc::new(Self { outlet, asked, answered, has_expired })
+        let (asked, answered, automatic_frames, has_expired) = Default::default();
+        Arc::new(Self { outlet, asked, answered, automatic_frames, has_expired })
     }
 
     pub(super) fn on_ping(self: &Arc<Self>, number: u64, runtime: &Handle) {
@@ -63,7 +65,7 @@ impl Keepalive {
         let sender = &self.outlet.sender;
         let interval = pings.interval.max(Duration::from_millis(1));
         for number in 1.. {
-            if self.within(interval, sender.closed()).await {
+            if !self.wait_for_silence(interval).await {
                 return;
             }
             if is_wanted() && !self.ping(number, pings.timeout).await {
@@ -72,6 +74,25 @@ impl Keepalive {
                 return sender.abort();
             }
         }
+    }
+
+    /// Waits until the peer's runtime has sent nothing for `interval`, as hyper does. Returns false if the connection ends first.
+    async fn wait_for_silence(&self, interval: Duration) -> bool {
+        let sender = &self.outlet.sender;
+        let frames = || sender.stats().frames_received.saturating_sub(self.automatic_frames.load(SeqCst));
+
+        let mut before = frames();
+        let mut silent_steps = 0;
+        while silent_steps < STEPS {
+            if self.within(interval / STEPS, sender.closed()).await {
+                return false;
+            }
+
+            let now = frames();
+            silent_steps = if now > before { 0 } else { silent_steps + 1 };
+            before = now;
+        }
+        true
     }
 
     /// Returns true if the peer has answered, or the connection has ended.

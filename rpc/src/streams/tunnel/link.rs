@@ -151,6 +151,11 @@ impl Link {
         self.config.runtime.spawn(self.keepalive.clone().run(pings, self.config.has_given_up.clone(), is_wanted));
     }
 
+    /// Notes a frame that a peer sends even if its runtime is stuck, so that it postpones no ping.
+    pub(crate) fn note_automatic_frame(&self) {
+        self.keepalive.automatic_frames.fetch_add(1, SeqCst);
+    }
+
     /// The reason for the connection's end, if the keepalive has ended it.
     pub(crate) fn expiry(&self) -> Option<Status> {
         let text = "the peer's runtime has not answered a keepalive ping in time";

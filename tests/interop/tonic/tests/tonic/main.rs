@@ -77,6 +77,7 @@ const CASES: &[Case] = &[
     case!(windows::a_writer_without_credit_loses_its_stream, &[SHM]),
     case!(windows::a_paused_client_gets_all_its_responses, &[TCP]),
     case!(both runtimes::a_keepalive_gives_a_stuck_server_up, &[SHM, CARD]),
+    case!(both runtimes::a_keepalive_spares_a_server_that_has_just_answered, &[SHM]),
     case!(both runtimes::a_keepalive_gives_a_stuck_client_up, &[SHM, CARD]),
     case!(runtimes::a_keepalive_spares_a_peer_that_has_not_agreed_to_it, &[SHM]),
     case!(both runtimes::a_runtime_needs_no_timers, &[SHM]),

@@ -56,6 +56,25 @@ pub async fn a_keepalive_gives_a_stuck_server_up(build: Build) {
     crate::bed::settle(&busy, build).await;
 }
 
+/// The server blocks for longer than the timeout, just when a ping would be due if answers did not postpone it.
+pub async fn a_keepalive_spares_a_server_that_has_just_answered(build: Build) {
+    let runtime = start(Builder::new_current_thread().enable_all());
+    let server = runtime.spawn(async move { serve!(build) }).await.unwrap();
+    let second = Duration::from_secs(1);
+    let client = connect!(build, server.address, .http2_keep_alive_interval(4 * second).keep_alive_timeout(second / 2));
+    for _ in 0..3 {
+        tokio::time::sleep(second).await;
+        ask(&client, "").await.unwrap();
+    }
+
+    let guard = block(&runtime).await;
+    let release = async {
+        tokio::time::sleep(5 * second / 2).await;
+        drop(guard);
+    };
+    tokio::join!(ask(&client, ""), release).0.unwrap();
+}
+
 pub async fn a_keepalive_gives_a_stuck_client_up(build: Build) {
     let server = serve!(build, .http2_keepalive_interval(Some(INTERVAL)).http2_keepalive_timeout(Some(TIMEOUT)));
     let runtime = start(Builder::new_current_thread().enable_all());
