@@ -20,6 +20,8 @@ pub(crate) struct Outgoing {
     /// A frame that was taken from `rest`, and does not fit into `first`.
     next: Option<Box<Result<Frame<Bytes>, Status>>>,
     rest: Body,
+    /// The server has enough unanswered requests, so this one should be [held back](Self::hold_back).
+    pub(crate) is_excess: bool,
 }
 
 impl Outgoing {
@@ -43,7 +45,20 @@ impl Outgoing {
             Poll::Pending => (Then::More, None),
         };
         let rest = if then == Then::More { body } else { Body::empty() };
-        Self { first: Chunk { data, then }, next, rest }
+        Self { first: Chunk { data, then }, next, rest, is_excess: false }
+    }
+
+    /// How many bytes [`Self::hold_back`] would keep from travelling with the head.
+    pub(crate) fn unary_len(&self) -> usize {
+        if matches!(self.first.then, Then::End(None)) { self.first.data.len() } else { 0 }
+    }
+
+    /// Leaves the data of a unary request to its stream, which opens when the server has admitted the call.
+    pub(crate) fn hold_back(&mut self) {
+        if self.unary_len() > 0 {
+            self.next = Some(Box::new(Ok(Frame::data(mem::take(&mut self.first.data)))));
+            self.first.then = Then::More;
+        }
     }
 
     pub(crate) fn is_whole(&self) -> bool {

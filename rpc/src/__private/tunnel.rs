@@ -11,7 +11,7 @@ use ucrpc_transport::Dispatcher;
 
 use crate::call::Peer;
 use crate::client::ChannelBuilder;
-pub use crate::client::open_stream::{Offer, announce, offer};
+pub use crate::client::open_stream::{Offer, announce, has_credit, offer};
 use crate::server::ServerBuilder;
 pub use crate::server::tunnel::{CallTimer, accept, connection_state, time_call};
 use crate::streaming::{StreamReader, StreamWriter};

@@ -60,6 +60,11 @@ pub fn announce(channel: &Channel) {
     }
 }
 
+/// Returns true if the server has agreed to the tunnel's flow control. Its streams then wait at each limit, where others would fail.
+pub fn has_credit(channel: &Channel) -> bool {
+    channel.inner.conns().iter().any(|conn| conn.streams.has_credit())
+}
+
 /// A call that returns its response, and a stream if the server wants one.
 #[derive(Debug)]
 #[must_use = "dropping it cancels the call"]

@@ -37,6 +37,11 @@ impl Streams {
         self.link.as_ref()?.expiry()
     }
 
+    /// Returns true if both sides have sent their settings.
+    pub(crate) fn has_credit(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.windows().is_some())
+    }
+
     /// Handles a frame of a connection that has a link.
     #[inline(never)]
     pub(super) fn on_tunnel_frame(&self, link: &Arc<Link>, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {

@@ -103,7 +103,7 @@ impl From<ucrpc_rpc::Channel> for Channel {
             options: Options::default(),
             runtime: Handle::current(),
         };
-        Self::with_paths(Paths { exchanges, choice: Choice::Tunnel(tunnel) }, Limits::default())
+        Self::with_paths(Paths::new(exchanges, Choice::Tunnel(tunnel)), Limits::default())
     }
 }
 

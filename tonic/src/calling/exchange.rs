@@ -3,7 +3,7 @@
 use http::{HeaderValue, Response, request};
 use tokio::runtime::Handle;
 use tonic::{Status, body::Body};
-use ucrpc_rpc::__private::tunnel::offer;
+use ucrpc_rpc::__private::tunnel::{has_credit, offer};
 use ucrpc_rpc::call::{CallOptions, MethodName};
 use ucrpc_rpc::{Channel, Code, Origin, client::RawCall, wire::MessageBuf};
 
@@ -41,8 +41,12 @@ impl Exchanges {
         &self,
         tunnel: &Channel,
         head: &request::Parts,
-        body: Outgoing,
+        mut body: Outgoing,
     ) -> Result<Response<Body>, Failure> {
+        if body.is_excess && has_credit(tunnel) {
+            body.hold_back();
+        }
+
         let message =
             Piece::request(head, &self.origin, &self.agent, &body.first).into_message(SERVICE.len() + CALL.len());
         let (answer, stream) = match offer(tunnel, raw_call(CALL, message)).await {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Request, Response, request};
+use tokio::sync::Semaphore;
 use tokio::time::Timeout;
 use tonic::{ConnectError, TimeoutExpired, body::Body, transport::Error};
 use tower::ServiceExt;
@@ -22,9 +23,18 @@ use crate::task::Task;
 
 type Outcome = Result<Response<Body>, Error>;
 
+/// How many bytes of unanswered unary requests a channel sends with their heads. A server holds those while they wait for its
+/// concurrency limits. Further requests send their data when it has admitted them, which costs a round trip.
+const MAX_UNANSWERED: usize = 16 << 20;
+
+/// A shorter request is not counted, because a waiting call takes about as much memory by itself.
+const COUNTED_FROM: usize = 4 << 10;
+
 pub(super) struct Paths {
     pub(super) exchanges: Exchanges,
     pub(super) choice: Choice,
+    /// What is left of [`MAX_UNANSWERED`].
+    unanswered: Arc<Semaphore>,
 }
 
 pub(super) enum Choice {
@@ -34,6 +44,10 @@ pub(super) enum Choice {
 }
 
 impl Paths {
+    pub(super) fn new(exchanges: Exchanges, choice: Choice) -> Self {
+        Self { exchanges, choice, unanswered: Arc::new(Semaphore::new(MAX_UNANSWERED)) }
+    }
+
     pub(super) fn route(&self) -> Route {
         match &self.choice {
             Choice::Tunnel(tunnel) => Route::through(tunnel),
@@ -43,14 +57,27 @@ impl Paths {
 
     pub(super) fn call(self: &Arc<Self>, request: Request<Body>) -> BoxFuture<Outcome> {
         let (head, body) = request.into_parts();
-        let body = Outgoing::new(body);
-        if body.is_whole() {
+        let mut body = Outgoing::new(body);
+        if body.unary_len() >= COUNTED_FROM && self.may_hold_back() {
+            if let Ok(permit) = self.unanswered.clone().try_acquire_many_owned(body.unary_len() as u32) {
+                let this = self.clone();
+                return Box::pin(async move {
+                    let _permit = permit;
+                    this.send(head, body).await
+                });
+            }
+            body.is_excess = true;
+        } else if body.is_whole() {
             return Box::pin(self.clone().send(head, body));
         }
 
-        // A caller may feed its requests before it polls for the response again.
+        // The handler must get the body even if the caller does not poll for the response meanwhile.
         let task = Task::new(self.exchanges.runtime.spawn(self.clone().send(head, body)));
         Box::pin(async { task.await.map_err(transport_error)? })
+    }
+
+    fn may_hold_back(&self) -> bool {
+        matches!(&self.choice, Choice::Either(prober) if !matches!(prober.known(), Known::Grpc))
     }
 
     async fn send(self: Arc<Self>, head: request::Parts, body: Outgoing) -> Outcome {

@@ -67,7 +67,7 @@ impl Endpoint {
             options: self.options.clone(),
             runtime: Handle::current(),
         };
-        Channel::with_paths(Paths { exchanges, choice: Choice::Either(prober) }, self.limits)
+        Channel::with_paths(Paths::new(exchanges, Choice::Either(prober)), self.limits)
     }
 
     fn prober(&self, grpc: Option<grpc::Channel>, connector: Option<Connector>) -> Arc<Prober> {

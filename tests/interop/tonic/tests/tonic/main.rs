@@ -74,6 +74,8 @@ const CASES: &[Case] = &[
     case!(both windows::short_messages_fill_the_default_window, &[SHM]),
     case!(windows::writers_wait_at_the_limit_while_calls_go_on, ALL),
     case!(windows::a_wide_stream_leaves_room_for_the_others, &[SHM]),
+    case!(windows::requests_that_wait_for_a_limit_stay_with_the_client, &[TCP]),
+    case!(windows::each_running_handler_gets_its_request, ALL),
     case!(windows::a_writer_without_credit_loses_its_stream, &[SHM]),
     case!(windows::a_paused_client_gets_all_its_responses, &[TCP]),
     case!(both runtimes::a_keepalive_gives_a_stuck_server_up, &[SHM, CARD]),

@@ -176,6 +176,55 @@ pub async fn a_wide_stream_leaves_room_for_the_others() {
     wide.read_one_by_one().await;
 }
 
+fn large() -> Request<stream::BoxStream<'static, Note>> {
+    Request::new(stream::iter([sized(MIB)]).boxed())
+}
+
+pub async fn requests_that_wait_for_a_limit_stay_with_the_client() {
+    for server in
+        [serve!(Build::New, .max_concurrent_streams(1)), serve!(Build::New, .concurrency_limit_per_connection(1))]
+    {
+        let sent = Arc::new(AtomicUsize::new(0));
+        let counter = sent.clone();
+        let relay = Relay::start(&server.address.to_string(), move |link| {
+            let counter = counter.clone();
+            let up = move |bytes: &[u8]| {
+                counter.fetch_add(bytes.len(), SeqCst);
+                Pass::All
+            };
+            link.forward_through(up, |_| Pass::All);
+        });
+        let client = connect!(Build::New, relay.address());
+        let (_first, handler) = start(&client, single());
+        let handler = handler.await.unwrap();
+
+        let echo = |mut client: Client| tokio::spawn(async move { client.echo(sized(MIB)).await });
+        let calls: Vec<_> = (0..32).map(|_| echo(client.clone())).collect();
+        let waiting = Unread { written: sent, ..Unread::new(&client, Direction::Up) };
+        waiting.reaches(15 * MIB).await;
+        waiting.stays_below(17 * MIB).await;
+
+        drop(handler);
+        for call in calls {
+            assert!(call.await.unwrap().unwrap().into_inner() == sized(MIB));
+        }
+    }
+}
+
+/// No call is answered, no memory is left for unread messages, and the last handler reads first.
+pub async fn each_running_handler_gets_its_request() {
+    let server = serve!(from Server::builder().max_unread_bytes(0));
+    let client = connect!(Build::New, server.address);
+    let (_calls, handlers): (Vec<_>, Vec<_>) = (0..40).map(|_| start(&client, large())).unzip();
+
+    let mut handlers = join_all(handlers).await;
+    for handler in handlers.iter_mut().rev() {
+        let requests = handler.as_mut().unwrap().request.get_mut();
+        assert!(requests.message().await.unwrap() == Some(sized(MIB)));
+        assert!(requests.message().await.unwrap().is_none());
+    }
+}
+
 fn config() -> TunnelConfig {
     let runtime = tokio::runtime::Handle::current();
     TunnelConfig {
