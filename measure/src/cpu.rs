@@ -2,10 +2,8 @@
 
 use std::fs;
 
-use rustix::{
-    process::setpriority_process,
-    thread::{CpuSet, sched_getaffinity, sched_setaffinity},
-};
+use rustix::process::setpriority_process;
+use ucrpc_transport::__private::os;
 
 /// The CPUs of the two sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +38,7 @@ impl Cpus {
 
 /// The CPUs that this process may use.
 pub fn allowed_cpus() -> Vec<usize> {
-    match sched_getaffinity(None) {
-        Ok(set) => (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect(),
-        Err(_) => (0..std::thread::available_parallelism().map_or(1, usize::from)).collect(),
-    }
+    os::allowed_cpus().unwrap_or_else(|| (0..std::thread::available_parallelism().map_or(1, usize::from)).collect())
 }
 
 /// Pins this thread to a CPU.
@@ -52,9 +47,7 @@ pub fn allowed_cpus() -> Vec<usize> {
 ///
 /// If this process may not use it.
 pub fn pin(cpu: usize) -> std::io::Result<()> {
-    let mut set = CpuSet::new();
-    set.set(cpu);
-    Ok(sched_setaffinity(None, &set)?)
+    os::pin_thread(cpu)
 }
 
 /// Puts this process and its future children above ordinary work. Returns `false` if that is not allowed.

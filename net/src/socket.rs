@@ -1,19 +1,19 @@
 //! A socket whose options are set before it connects or listens.
 
+mod redial;
+
 use std::{
     io,
     net::SocketAddr,
     ops::Deref,
     os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, RawFd},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
 };
 
 use socket2::Socket;
-use ucrpc_transport::Address;
+use ucrpc_transport::{Address, lock::Mutex};
 
+use self::redial::Redial;
 use crate::{TcpListener, TcpStream, config, dial::connect};
 
 /// A socket that is not a stream or a listener yet: tokio's [`TcpSocket`](tokio::net::TcpSocket), whose methods set its options
@@ -64,21 +64,12 @@ impl TcpSocket {
     pub async fn connect(self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = Socket::from(self.as_fd().try_clone_to_owned()?);
         drop(self);
-        let (linger, bound) = (socket.linger()?, socket.local_addr()?);
-        let (socket, is_used) = (Arc::new(socket), AtomicBool::new(false));
+        let linger = socket.linger()?;
+        let socket = Arc::new(Mutex::new(Redial::new(socket)?));
         // The connection keeps its configuration, which must not keep the socket open.
         let (own, mut config) = (Arc::downgrade(&socket), config());
         config.sockets = Some(Arc::new(move |_| {
-            let socket = own.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?;
-            if is_used.swap(true, Relaxed) {
-                // Linux lets a socket connect again after this. It forgets a port that it had chosen itself.
-                rustix::net::connect_unspec(&*socket)?;
-                socket.take_error()?;
-                if bound.as_socket().is_some_and(|bound| bound.port() != 0) {
-                    let _ = socket.bind(&bound);
-                }
-            }
-            socket.try_clone().map(Into::into)
+            own.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?.lock().unconnected().map(Into::into)
         }));
         let stream = TcpStream::new(connect(&Address::Auto(address.into()), config).await?)?;
         stream.set_linger(linger)?;

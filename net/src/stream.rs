@@ -15,7 +15,7 @@ use std::{
 use bytes::{BufMut, Bytes};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
-use ucrpc_transport::{Connection, ConnectionInfo, Keepalive, Transport};
+use ucrpc_transport::{__private::os, Connection, ConnectionInfo, Keepalive, Transport};
 
 use crate::{
     ToSocketAddrs, config,
@@ -289,15 +289,15 @@ impl TcpStream {
     /// # Errors
     /// Of the system.
     pub fn quickack(&self) -> io::Result<bool> {
-        SockRef::from(self).tcp_quickack()
+        os::quickack(self)
     }
 
-    /// Sets [`quickack`](Self::quickack). It means nothing over RDMA.
+    /// Sets [`quickack`](Self::quickack). It means nothing over RDMA, or on macOS.
     ///
     /// # Errors
     /// Of the system.
     pub fn set_quickack(&self, quickack: bool) -> io::Result<()> {
-        SockRef::from(self).set_tcp_quickack(quickack)
+        os::set_quickack(self, quickack)
     }
 
     /// The time to live of its packets.

@@ -4,6 +4,8 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod lost;
+mod refusals;
 mod retries;
 mod system;
 
@@ -13,6 +15,9 @@ use libtest_mimic::Trial;
 use testkit::child;
 
 use self::system::System::{self, *};
+
+/// No call takes this long, even on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(100);
 
 struct Case {
     name: &'static str,
@@ -27,8 +32,15 @@ macro_rules! case {
     };
 }
 
-const CASES: &[Case] =
-    &[case!(retries::a_call_whose_server_dies_runs_once, [Host, Gvisor, Linux3]), case!(retries::dying_server, [])];
+const CASES: &[Case] = &[
+    case!(lost::a_host_that_is_lost_during_a_call_does_not_count_as_paused, [Linux3]),
+    case!(refusals::a_server_with_background_work_starts, [Niced, Strict]),
+    case!(refusals::a_dispatcher_runs_without_its_cpu_and_priority, [Niced, Strict]),
+    case!(refusals::the_fallback_names_the_kernel_that_it_needs, [Linux3, Linux4]),
+    case!(refusals::a_shared_buffer_is_sent_without_shared_memory, [Linux3, Linux4, Strict]),
+    case!(retries::a_call_whose_server_dies_runs_once, [Host, Gvisor, Linux3]),
+    case!(retries::dying_server, []),
+];
 
 fn main() -> ExitCode {
     child::main(trials, run, Duration::from_secs(120))

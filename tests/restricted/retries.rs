@@ -1,7 +1,5 @@
 //! A call is repeated only if the kernel proves that no server has read it.
 
-use std::time::Duration;
-
 use testkit::{
     child::{Peer, parent_line},
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, UNTIL_OPEN, Way},
@@ -9,9 +7,7 @@ use testkit::{
 };
 use ucrpc::{Channel, Code, Server};
 
-use crate::system::System;
-
-const PATIENCE: Duration = Duration::from_secs(100);
+use crate::{PATIENCE, system::System};
 
 pub fn a_call_whose_server_dies_runs_once(system: System) {
     let mut servers = [(); 3].map(|()| Peer::start(&system.name(), "dying_server"));

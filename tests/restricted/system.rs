@@ -1,10 +1,15 @@
 //! Makes this process see another system.
 
 use std::{
-    ffi::{c_int, c_void},
+    ffi::{c_int, c_long, c_void},
+    net::TcpStream,
     ops::Range,
+    os::fd::AsRawFd,
     sync::OnceLock,
 };
+
+use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, sock_filter, sock_fprog};
+use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum System {
@@ -12,9 +17,25 @@ pub enum System {
     Host,
     /// `TCP_INFO` has its full length, but most of it is 0.
     Gvisor,
-    /// Linux 3.10, whose `TCP_INFO` counts no bytes.
+    /// Linux 3.10, which has no memfd, and whose `TCP_INFO` counts no bytes.
     Linux3,
+    /// Linux 4.18, which lacks the seal against future writes.
+    Linux4,
+    /// An ordinary user has started the process with `nice -n 19`.
+    Niced,
+    /// A filter refuses every call that only makes ucrpc faster.
+    Strict,
 }
+
+const OPTIONAL: &[c_long] = &[
+    libc::SYS_fallocate,
+    libc::SYS_inotify_init1,
+    libc::SYS_madvise,
+    libc::SYS_memfd_create,
+    libc::SYS_sched_setaffinity,
+    libc::SYS_setpriority,
+    libc::SYS_timerfd_create,
+];
 
 static IMITATED: OnceLock<System> = OnceLock::new();
 
@@ -25,6 +46,21 @@ impl System {
 
     pub fn imitate(self) {
         IMITATED.set(self).unwrap();
+        match self {
+            Self::Host | Self::Gvisor => {}
+            Self::Linux3 => refuse(libc::SYS_memfd_create, &[], libc::ENOSYS),
+            Self::Linux4 => {
+                let arguments = [(1, BPF_JEQ, libc::F_ADD_SEALS), (2, BPF_JSET, libc::F_SEAL_FUTURE_WRITE)];
+                refuse(libc::SYS_fcntl, &arguments, libc::EINVAL);
+            }
+            Self::Niced => {
+                let mut sets = capabilities(None).unwrap();
+                sets.effective.remove(CapabilitySet::SYS_NICE);
+                set_capabilities(None, sets).unwrap();
+                rustix::process::setpriority_process(None, 19).unwrap();
+            }
+            Self::Strict => OPTIONAL.iter().for_each(|call| refuse(*call, &[], libc::EPERM)),
+        }
     }
 
     /// Removes what this system would not have written, and returns the length that it reports.
@@ -40,6 +76,38 @@ impl System {
         }
         len
     }
+}
+
+/// Makes a call fail in this thread and those that it starts, if each of the `arguments`, by its index, passes a test with a value.
+fn refuse(call: c_long, arguments: &[(u32, u32, c_int)], errno: c_int) {
+    // The filter's input begins with the number of the call, and has the arguments from byte 16 on.
+    let mut tests = vec![(0, BPF_JEQ, call as c_int)];
+    tests.extend(arguments.iter().map(|(index, test, value)| (16 + 8 * index, *test, *value)));
+
+    let step = |code: u32, jf: usize, k| sock_filter { code: code as u16, jt: 0, jf: jf as u8, k };
+    let mut steps = Vec::new();
+    for (done, (offset, test, value)) in tests.iter().enumerate() {
+        steps.push(step(BPF_LD | BPF_W | BPF_ABS, 0, *offset));
+        steps.push(step(BPF_JMP | test, 2 * (tests.len() - done) - 1, *value as u32));
+    }
+    steps.push(step(BPF_RET, 0, libc::SECCOMP_RET_ERRNO | errno as u32));
+    steps.push(step(BPF_RET, 0, libc::SECCOMP_RET_ALLOW));
+
+    let program = sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    rustix::thread::set_no_new_privs(true).unwrap();
+    // SAFETY: the kernel copies the program, which lives until the call has returned.
+    let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
+}
+
+/// Drops all packets for a socket from now on, as if its host were lost.
+pub fn drop_input(socket: &TcpStream) {
+    let mut drop_all = sock_filter { code: BPF_RET as u16, jt: 0, jf: 0, k: 0 };
+    let program = sock_fprog { len: 1, filter: &raw mut drop_all };
+    let (value, len) = ((&raw const program).cast(), size_of_val(&program) as u32);
+    // SAFETY: the kernel copies the program, which lives until the call has returned.
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) };
+    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
 }
 
 /// Replaces the C library's function.

@@ -44,10 +44,10 @@ pub struct DispatcherConfig {
     pub name: String,
     /// How the dispatcher waits for work. Can be changed while it runs.
     pub wait: WaitPolicy,
-    /// The CPU to pin the thread to. Default: none.
+    /// The CPU to pin the thread to. Where the system pins no threads, as on macOS, it only logs a warning. Default: none.
     pub pin: Option<usize>,
     /// The niceness of the thread, 0 to 19. With a higher one, it gives way to other threads. Default: 0, which changes
-    /// nothing.
+    /// nothing. If the system refuses, as macOS does, the thread keeps the niceness of the process.
     pub nice: i32,
     /// The stack of the dispatcher's thread, on which handlers run, bytes. Only what they use takes memory. Default: 8 MiB,
     /// like a main thread, or the variable `RUST_MIN_STACK` if that is more. A [`LocalDispatcher`](crate::LocalDispatcher)

@@ -12,12 +12,12 @@ use std::{
     time::Duration,
 };
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, Socket};
 use tokio::{
     io::{Interest, ReadBuf, Ready},
     task::coop,
 };
-use ucrpc_transport::{ByteReader, ByteWriter, Connection, lock::Mutex};
+use ucrpc_transport::{__private::os, ByteReader, ByteWriter, Connection, lock::Mutex};
 
 use super::{fill, scatter};
 
@@ -35,7 +35,7 @@ pub(crate) struct Frames {
 }
 
 fn for_options(domain: Domain) -> io::Result<Socket> {
-    let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
+    let socket = os::stream_socket(domain, None)?;
     socket.set_tcp_nodelay(true)?;
     Ok(socket)
 }

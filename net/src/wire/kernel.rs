@@ -16,7 +16,7 @@ use tokio::{
     io::{Interest, ReadBuf, Ready},
     net::TcpStream,
 };
-use ucrpc_transport::{Error, Keepalive, SocketWatch, lock::Mutex};
+use ucrpc_transport::{__private::os, Error, Keepalive, SocketWatch, lock::Mutex};
 
 use super::{fill, scatter};
 
@@ -191,9 +191,9 @@ impl Kernel {
         let Some(Err(lost)) = self.watch.lock().as_mut().map(|watch| watch.check(self.fd(), now)) else { return true };
         let _ = self.lost.set(lost);
         // This resets the connection, and wakes all who wait. After a `shutdown`, a peer that comes back would read an orderly end.
-        if rustix::net::connect_unspec(&self.socket).is_err() {
+        if os::disconnect(&self.socket).is_err() {
             let _ = self.set_linger(Some(Duration::ZERO));
-            let _ = SockRef::from(&self.socket).shutdown(Shutdown::Both);
+            let _ = os::shutdown(&self.socket, Shutdown::Both);
         }
         false
     }

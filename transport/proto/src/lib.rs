@@ -29,6 +29,9 @@
 //! | `retry` | when a channel tries a better transport again |
 //! | `wait`, `spin`, `idle`, `overtime`, `recovery` | when a waiting thread spins, and when it sleeps |
 //! | `queue` | the queues between threads |
+
+// On Windows, `ucx_sys` stops the build with one clear error, which errors from this crate would bury.
+#![cfg(unix)]
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), forbid(clippy::disallowed_methods))]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "only the clock makes a first `Instant`"))]

@@ -5,6 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use crate::{
     Result,
     link::{Link, core::ConnCore, io::Io},
+    os::TcpInfo,
     proto::{connection::PROBE, hello::Message, pause::Sign},
     tcp::Stream,
 };
@@ -43,7 +44,7 @@ impl Link {
 
 impl ConnCore {
     fn sign_of_kernel(&mut self, stream: &Stream, step: Duration) -> Sign {
-        if crate::ucx::unanswered(stream).is_some_and(|silence| silence >= step) {
+        if TcpInfo::of(stream).unanswered().is_some_and(|silence| silence >= step) {
             return Sign::Unreachable;
         }
         // More PINGs would only fill the peer's socket. The kernel's probes need no room, and show whether its host stays.

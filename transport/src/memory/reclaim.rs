@@ -154,11 +154,7 @@ impl HeapTrim {
         (self.peak, self.last) = (self.peak.max(used), used);
         if self.is_due() && !is_falling {
             self.peak = used;
-            #[cfg(all(target_env = "gnu", not(miri)))]
-            // SAFETY: any thread may call it at any time.
-            unsafe {
-                libc::malloc_trim(0);
-            }
+            crate::os::trim_heap();
         }
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! CPU time would not tell: on a busy machine, a handler that computes gets hardly more of it than one that blocks.
 
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
+use ucrpc_transport::__private::os::ThreadWatch;
 use ucrpc_transport::lock::Mutex;
 
 /// The threads of a pool.
@@ -13,16 +13,14 @@ use ucrpc_transport::lock::Mutex;
 pub(super) struct Threads(Mutex<Vec<Weak<Thread>>>);
 
 pub(super) struct Thread {
-    /// Its file in `/proc`.
-    stat: Option<PathBuf>,
+    watch: Option<ThreadWatch>,
     has_job: AtomicBool,
 }
 
 impl Threads {
     /// Adds the calling thread, until the result is dropped.
     pub(super) fn enroll(&self) -> Arc<Thread> {
-        let stat = std::fs::read_link("/proc/thread-self").ok().map(|own| Path::new("/proc").join(own).join("stat"));
-        let thread = Arc::new(Thread { stat, has_job: AtomicBool::new(false) });
+        let thread = Arc::new(Thread { watch: ThreadWatch::current(), has_job: AtomicBool::new(false) });
 
         let mut all = self.0.lock();
         all.retain(|thread| thread.strong_count() > 0);
@@ -45,9 +43,6 @@ impl Thread {
 
     /// False if that is unknown, because too many threads are better than a deadlock.
     fn is_runnable(&self) -> bool {
-        let Some(Ok(stat)) = self.stat.as_ref().map(std::fs::read) else { return false };
-
-        // The state follows the thread's name, which is in parentheses and may contain some.
-        stat.rsplit(|byte| *byte == b')').next().is_some_and(|rest| rest.starts_with(b" R"))
+        self.watch.as_ref().is_some_and(ThreadWatch::is_runnable)
     }
 }

@@ -9,7 +9,11 @@ use std::{
 
 use socket2::SockRef;
 
-use crate::{Error, ErrorKind, Keepalive, Result, tcp};
+use crate::{
+    Error, ErrorKind, Keepalive, Result,
+    os::{self, TcpInfo},
+    tcp,
+};
 
 /// What the kernel has said about the peer.
 #[derive(Debug, Default)]
@@ -39,7 +43,7 @@ impl Answers {
     pub(crate) fn check(&mut self, stream: &impl AsFd, keepalive: Option<Keepalive>, now: Instant) -> Result<()> {
         let Some(keepalive) = keepalive.filter(|_| self.asks_at.is_some_and(|at| now >= at)) else { return Ok(()) };
         self.asks_at = now.checked_add(keepalive.interval);
-        self.judge(crate::ucx::unanswered(&stream.as_fd()), keepalive, now)
+        self.judge(TcpInfo::of(&stream.as_fd()).unanswered(), keepalive, now)
     }
 
     /// `heard` says how long ago the peer has acknowledged anything, if it owes an answer. On a busy connection, it nearly
@@ -69,7 +73,10 @@ impl SocketWatch {
         let (socket, keepalive) = (SockRef::from(&socket), keepalive.filter(|keepalive| !keepalive.interval.is_zero()));
         match &keepalive {
             Some(keepalive) => tcp::set_keepalive(&socket, keepalive)?,
-            None => socket.set_keepalive(false)?,
+            None => {
+                os::limit_retransmissions(&socket, None);
+                socket.set_keepalive(false)?;
+            }
         }
         Ok(Self(Answers::new(keepalive, Instant::now()), keepalive))
     }

@@ -15,6 +15,7 @@ use crate::{
         socket::Socket,
         terms::Terms,
     },
+    os::TcpInfo,
     proto::negotiate,
     retry::Route,
     shared::{
@@ -51,7 +52,7 @@ impl Negotiation {
         if !native && link.stream.is_tcp() {
             link.answers = Answers::new(core.config.keepalive, core.last_frame);
             if link.stream.tls().is_some() && !core.is_accepted {
-                link.handshake_len = crate::ucx::bytes_sent(&*link.stream);
+                link.handshake_len = TcpInfo::of(&*link.stream).bytes_sent();
             }
         }
         core.report_within(link.window);

@@ -12,6 +12,7 @@ use crate::{
         opened::Step,
         setup::Role,
     },
+    os::TcpInfo,
 };
 
 /// A host counts as lost after so many retransmissions in a row, which take Linux at least 3 s.
@@ -79,7 +80,7 @@ impl Opening {
     }
 
     fn is_host_lost(&self) -> bool {
-        self.stream().is_some_and(|stream| crate::ucx::retransmissions(stream) >= RETRANSMISSIONS)
+        self.stream().is_some_and(|stream| TcpInfo::of(stream).retransmissions() >= RETRANSMISSIONS)
     }
 
     /// What is under way, for the text of a timeout.
