@@ -423,9 +423,10 @@ else:
         print(server.address, flush=True)
         sys.stdin.read()
 """
+PAIRS = [("today", "today"), ("today", "b3e077ae"), ("b3e077ae", "today")]
 
 
-@pytest.mark.parametrize(("client", "server"), [("today", "today"), ("today", "b3e077ae"), ("b3e077ae", "today")])
+@pytest.mark.parametrize(("client", "server"), [it for it in PAIRS if set(it) <= PYTHONS.keys()])
 def test_pieces_travel_over_ucx_whether_or_not_the_peer_knows_batches(client: str, server: str) -> None:
     with start(*PYTHONS[server], "-c", ECHOES) as child:
         run(*PYTHONS[client], "-c", ECHOES, child.address)
