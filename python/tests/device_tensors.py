@@ -6,6 +6,7 @@ import dataclasses
 import itertools
 import os
 import random
+import runpy
 import sys
 import threading
 import time
@@ -478,6 +479,11 @@ def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
         assert all(holds(call.result(), value) for value, call in enumerate(calls))
         for _, replies in stalled:
             replies.close()
+
+
+@pytest.mark.parametrize("transport", TRANSPORTS)
+def test_the_released_program_runs(transport):
+    runpy.run_path(f"{HERE}/released/0ad3bee0/tensors.py")["main"](FIRST, listen_address(transport))
 
 
 PAUSABLE = """

@@ -16,7 +16,10 @@ import sys
 from pathlib import Path
 from typing import ClassVar
 
-CRATES = "ucx_sys ucrpc_transport ucrpc_rpc ucrpc_net ucrpc_http ucrpc_names ucrpc_tonic ucrpc_build ucrpc".split()
+# An item that two crates export at the same depth gets its name from the earlier one.
+CRATES = """
+ucx_sys ucrpc_transport ucrpc_proto ucrpc_rpc ucrpc_net ucrpc_http ucrpc_names ucrpc_tonic ucrpc_build ucrpc
+""".split()
 
 IMPORTS = """
 use std::{
@@ -53,6 +56,7 @@ PUBLIC_PATHS = [
     (r"^tonic::transport::channel::Channel$", "ucrpc_tonic::tunnel::upstream::transport::Channel"),
     (r"^tokio::sync::Sender$", "tokio::sync::mpsc::Sender"),
     (r"^tower_layer::\w+::(\w+)$", r"tower::layer::util::\1"),
+    (r"^tower::util::.*::(\w+)$", r"tower::util::\1"),
     (r"^tower_layer::Layer$", "tower::Layer"),
 ]
 
@@ -107,7 +111,7 @@ class Crate:
             if name == "__private":
                 continue
             if kind == "impl" or item and item["span"] and item["span"]["filename"].endswith("/bindings.rs"):
-                self.note(item, f"{path}::{name}", hidden)
+                self.note(id, f"{path}::{name}", hidden)
                 continue
             is_module = item and "module" in item["inner"]
             below = hidden or is_hidden(entry) or bool(item and is_hidden(item))
@@ -121,11 +125,14 @@ class Crate:
                 self.walk(item, f"{path}::{name}", below)
             elif item:
                 self.items[id] = item
-                self.note(item, f"{path}::{name}", below)
+                self.note(id, f"{path}::{name}", below)
+            elif self.name == "ucrpc_transport":
+                # Users know the types of ucrpc_proto by these paths.
+                self.note(id, f"{path}::{name}", below)
 
-    def note(self, item, path, hidden):
-        if str(item["id"]) in self.paths:
-            key, new = self.definition(item["id"]), (hidden, path)
+    def note(self, id, path, hidden):
+        if str(id) in self.paths:
+            key, new = self.definition(id), (hidden, path)
             self.names[key] = min(self.names.get(key, new), new, key=lambda name: (name[0], name[1].count("::")))
 
     def path_of(self, id):

@@ -58,6 +58,7 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
+            "cargo test --workspace --test lost_host -- --ignored --test-threads=5",
             "cargo test --workspace --test doctor -- --ignored",
         ],
         long: FULL_COUNTS,
