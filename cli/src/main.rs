@@ -34,8 +34,9 @@ mod units;
 use std::{io::IsTerminal, process::ExitCode};
 
 use clap::{ArgAction, Parser, Subcommand};
-use exit::Done;
+use exit::{Done, Exit, Failure};
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt, util::SubscriberInitExt};
+use ucrpc::transport::__private::os;
 
 /// Calls, measures and diagnoses RPC over RDMA, shared memory and TCP
 #[derive(Parser)]
@@ -93,6 +94,18 @@ enum Command {
     Man(shell::Man),
 }
 
+impl Command {
+    /// Why the command runs only on Linux, if it does.
+    fn needs_linux(&self) -> Option<&'static str> {
+        match self {
+            Self::Perf(perf::Perf::Compare(_) | perf::Perf::Baseline { .. }) => Some("it pins its processes to CPUs"),
+            #[cfg(feature = "full")]
+            Self::Doctor(_) | Self::Fabric(_) => Some("it examines the RDMA devices and the kernel of this machine"),
+            _ => None,
+        }
+    }
+}
+
 /// What `--version` prints after the name.
 fn version() -> &'static str {
     let (package, wire) = (env!("CARGO_PKG_VERSION"), ucrpc::transport::WIRE_VERSION);
@@ -104,6 +117,10 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return refuse(&error),
     };
+    if let (false, Some(why)) = (os::IS_LINUX, cli.command.needs_linux()) {
+        return Failure::new(Exit::Failed, format!("this command needs Linux, because {why}")).report();
+    }
+
     log_to_stderr(&cli);
     let done = match &cli.command {
         Command::Perf(perf::Perf::Server(args)) => perf::server(args),
@@ -144,7 +161,7 @@ fn refuse(error: &clap::Error) -> ExitCode {
         error.exit();
     }
     out::note(hidden.trim_end());
-    ExitCode::from(exit::Exit::Usage as u8)
+    ExitCode::from(Exit::Usage as u8)
 }
 
 fn log_to_stderr(cli: &Cli) {

@@ -18,7 +18,10 @@ use pyo3::{
     exceptions::{PyRuntimeError, PyTimeoutError},
     prelude::*,
 };
-use ucrpc::{Status, transport::__private::SpinBackoff};
+use ucrpc::{
+    Status,
+    transport::__private::{SpinBackoff, os},
+};
 
 use crate::{
     errors::{to_duration, to_exception},
@@ -217,7 +220,8 @@ impl Parker {
         if self.spin(op) {
             return true;
         }
-        let check = is_main_thread().then(|| Instant::now() + SIGNAL_CHECKS);
+        // Python runs signal handlers only on the main thread.
+        let check = os::is_main_thread().then(|| Instant::now() + SIGNAL_CHECKS);
         let until = until.into_iter().chain(check).min();
         while op.poll(&self.waker).is_pending() {
             match until.map(|until| until.saturating_duration_since(Instant::now())) {
@@ -229,10 +233,4 @@ impl Parker {
         }
         true
     }
-}
-
-/// Python runs signal handlers only there. A fork changes the answer.
-fn is_main_thread() -> bool {
-    // SAFETY: neither call has arguments. Old versions of glibc have no function `gettid`.
-    unsafe { libc::syscall(libc::SYS_gettid) == libc::c_long::from(libc::getpid()) }
 }

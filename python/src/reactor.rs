@@ -2,15 +2,15 @@
 
 use std::{
     collections::HashMap,
-    fs::File,
-    io::{self, Read, Write},
-    os::fd::{AsRawFd, FromRawFd},
+    io,
+    os::fd::AsRawFd,
     sync::{Arc, Mutex},
     task::{Wake, Waker},
     time::{Duration, Instant},
 };
 
 use pyo3::{exceptions::asyncio::InvalidStateError, prelude::*, types::PyString};
+use ucrpc::transport::__private::os::Bell;
 
 use crate::{callback, lock::lock, op::Op};
 
@@ -21,22 +21,22 @@ const TIME_SLICE: Duration = Duration::from_micros(250);
 /// How often one step of the loop polls operations that only yield.
 const ROUNDS: usize = 64;
 
-/// The operations that were woken, and an eventfd that tells the loop.
+/// The operations that were woken, and a bell that tells the loop.
 struct Ready {
-    eventfd: File,
+    bell: Bell,
     state: Mutex<ReadyState>,
 }
 
 #[derive(Default)]
 struct ReadyState {
     keys: Vec<usize>,
-    /// The loop will look at the keys, so no wake-up needs to write to the eventfd.
+    /// The loop will look at the keys, so no wake-up needs to ring the bell.
     is_watched: bool,
     is_signalled: bool,
 }
 
 impl Ready {
-    /// Keeps wake-ups from using the eventfd. Returns false if somebody else has done so, and will look at the keys.
+    /// Keeps wake-ups from using the bell. Returns false if somebody else has done so, and will look at the keys.
     fn watch(&self) -> bool {
         !std::mem::replace(&mut lock(&self.state).is_watched, true)
     }
@@ -52,7 +52,7 @@ impl Ready {
         let mut state = lock(&self.state);
         if std::mem::take(&mut state.is_signalled) {
             // It was written under this lock, so the read succeeds.
-            _ = (&self.eventfd).read(&mut [0; 8]);
+            self.bell.clear();
         }
         std::mem::take(&mut state.keys)
     }
@@ -82,7 +82,7 @@ impl Wake for Wakeup {
         if !std::mem::replace(&mut state.is_watched, true) {
             state.is_signalled = true;
             // This fails only if the counter overflows.
-            _ = (&self.ready.eventfd).write(&1_u64.to_ne_bytes());
+            _ = self.ready.bell.ring();
         }
     }
 }
@@ -162,22 +162,16 @@ impl Reactor {
 impl Reactor {
     #[new]
     fn new(py: Python<'_>) -> io::Result<Self> {
-        // SAFETY: the call has no pointers.
-        let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-        if descriptor < 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // SAFETY: the descriptor is new, so it has no other owner.
-        let eventfd = unsafe { File::from_raw_fd(descriptor) };
+        let bell = Bell::new()?;
         let [call_soon, create_future, set_result, step] =
             ["call_soon", "create_future", "set_result", "step"].map(|name| PyString::intern(py, name).unbind());
         let names = Names { call_soon, create_future, set_result, step };
-        Ok(Self { ready: Arc::new(Ready { eventfd, state: Mutex::default() }), waiters: Mutex::default(), names })
+        Ok(Self { ready: Arc::new(Ready { bell, state: Mutex::default() }), waiters: Mutex::default(), names })
     }
 
     /// The loop must call `step` when this descriptor is readable.
     fn fileno(&self) -> i32 {
-        self.ready.eventfd.as_raw_fd()
+        self.ready.bell.as_raw_fd()
     }
 
     /// Polls `op`. Unless it ends at once, this returns a future that is done when it has.

@@ -1,13 +1,12 @@
 """The caller's side of a `Service`: bound functions and proxies."""
 
-import errno
 import math
 import time
 import types
 from collections.abc import Callable
 from typing import Any
 
-from . import _arrays, _audit, _device, _json, _layout, _native
+from . import _arrays, _audit, _device, _errno, _json, _layout, _native
 from ._arguments import Signature, TypedSignature
 from ._caller import Caller, parent
 from ._dtypes import Array
@@ -218,7 +217,7 @@ class Binding:
             raise bad_response(str(error)) from None
         finally:
             replies.close()
-            sender.fail((errno.ECANCELED, "the caller has given up", []))
+            sender.fail((_errno.ECANCELED, "the caller has given up", []))
 
     def encode_opening(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
         """The call of a method that streams."""

@@ -2,7 +2,6 @@
 
 import contextlib
 import contextvars
-import errno
 import math
 import os
 import time
@@ -10,7 +9,7 @@ import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
 
-from . import _device, _logging, _native, _staging
+from . import _device, _errno, _logging, _native, _staging
 from ._context import current
 from ._dtypes import Array
 from ._errors import DeadlineExceeded
@@ -188,7 +187,7 @@ class Producer:
     def fail(self, error: BaseException) -> None:
         if isinstance(error, Exception):
             self.error = error
-        self.sender.fail((errno.ECANCELED, f"the client's iterator has raised {type(error).__name__}", []))
+        self.sender.fail((_errno.ECANCELED, f"the client's iterator has raised {type(error).__name__}", []))
 
     def raise_error(self) -> None:
         """If the iterator has made the call fail, its exception says more than the call's."""

@@ -1,10 +1,9 @@
 """The exceptions of calls, and their codes on the wire."""
 
-import errno
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from . import _metadata
+from . import _errno, _metadata
 
 # brpc's codes. The others are Linux's errno values.
 BAD_REQUEST = 1003
@@ -40,25 +39,25 @@ class RpcError(Exception):
 class InvalidArgument(RpcError):
     """The request makes no sense, whatever state the server is in."""
 
-    _codes = (errno.EINVAL, BAD_REQUEST)
+    _codes = (_errno.EINVAL, BAD_REQUEST)
 
 
 class NotFound(RpcError):
     """What the request names does not exist."""
 
-    _codes = (errno.ENOENT,)
+    _codes = (_errno.ENOENT,)
 
 
 class AlreadyExists(RpcError):
     """What the request would create exists."""
 
-    _codes = (errno.EEXIST,)
+    _codes = (_errno.EEXIST,)
 
 
 class PermissionDenied(RpcError):
     """The caller may not do this."""
 
-    _codes = (errno.EPERM, errno.EACCES)
+    _codes = (_errno.EPERM, _errno.EACCES)
 
 
 class Unauthenticated(RpcError):
@@ -70,24 +69,24 @@ class Unauthenticated(RpcError):
 class ResourceExhausted(RpcError):
     """A limit is reached, such as `max_concurrency`."""
 
-    _codes = (2004, 1011, errno.EMSGSIZE, errno.EDQUOT, errno.ENOMEM)  # ELIMIT, EOVERCROWDED
+    _codes = (2004, 1011, _errno.EMSGSIZE, _errno.EDQUOT, _errno.ENOMEM)  # ELIMIT, EOVERCROWDED
 
 
 class Unavailable(RpcError, ConnectionError):
     """The server cannot be reached, the connection has broken, or the handler cannot do this now."""
 
     _codes = (
-        errno.EAGAIN,
-        errno.EPIPE,
-        errno.ENODATA,
-        errno.ENETUNREACH,
-        errno.ECONNABORTED,
-        errno.ECONNRESET,
-        errno.ENOTCONN,
-        errno.ETIMEDOUT,
-        errno.ECONNREFUSED,
-        errno.EHOSTDOWN,
-        errno.EHOSTUNREACH,
+        _errno.EAGAIN,
+        _errno.EPIPE,
+        _errno.ENODATA,
+        _errno.ENETUNREACH,
+        _errno.ECONNABORTED,
+        _errno.ECONNRESET,
+        _errno.ENOTCONN,
+        _errno.ETIMEDOUT,
+        _errno.ECONNREFUSED,
+        _errno.EHOSTDOWN,
+        _errno.EHOSTUNREACH,
         1009,  # EFAILEDSOCKET
         1014,  # EEOF
         2003,  # ELOGOFF
@@ -104,7 +103,7 @@ class DeadlineExceeded(RpcError, TimeoutError):
 class Cancelled(RpcError):
     """The other side has cancelled the call."""
 
-    _codes = (errno.ECANCELED,)
+    _codes = (_errno.ECANCELED,)
 
 
 class Unimplemented(RpcError):

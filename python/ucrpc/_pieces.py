@@ -4,13 +4,12 @@
 """
 
 import collections
-import errno
 import math
 from collections.abc import Callable, Set
 
 import numpy as np
 
-from . import _arrays, _device, _layout, _native, _staging, _targets
+from . import _arrays, _device, _errno, _layout, _native, _staging, _targets
 from ._cursor import Cursor
 from ._dtypes import Array
 from ._errors import ResourceExhausted, RpcError, bad_request, bad_response
@@ -27,7 +26,7 @@ _SINGLE = 256 << 10
 
 
 def _too_large(text: str) -> RpcError:
-    return ResourceExhausted(text, code=errno.EMSGSIZE)
+    return ResourceExhausted(text, code=_errno.EMSGSIZE)
 
 
 def _check_size(size: int, limit: int, whose: str, failure: Callable[[str], RpcError]) -> None:

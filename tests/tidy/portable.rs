@@ -4,7 +4,8 @@
 
 use crate::{fail, sources};
 
-const CORE: &[&str] = &["src/", "rpc/src/", "transport/src/", "transport/proto/src/", "names/src/", "net/src/"];
+const CORE: &[&str] =
+    &["src/", "rpc/src/", "transport/src/", "transport/proto/src/", "names/src/", "net/src/", "python/src/"];
 
 /// The module itself, and what only shared memory and UCX use.
 const EXEMPT: &[&str] = &[

@@ -12,8 +12,9 @@ use std::{
 };
 
 use measure::{Cpus, Machine, Perftest, Worker, this_program};
-use rustix::process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::oneshot;
+use ucrpc::transport::__private::os;
 use ucrpc::{
     Address, CallContext, Code, Dispatcher, Status,
     transport::{Error, ListenConfig},
@@ -126,7 +127,7 @@ pub(super) fn exec_perftest(address: &str) -> io::Result<()> {
     let address: SocketAddr = address.parse().map_err(io::Error::other)?;
     let limit = Some(getrlimit(Resource::As).current.unwrap_or(u64::MAX).min(PERFTEST_MEMORY));
     setrlimit(Resource::As, Rlimit { current: limit, maximum: limit })?;
-    set_parent_process_death_signal(Some(Signal::KILL))?;
+    os::end_with_parent()?;
     Err(Perftest::command(&[], address).exec())
 }
 
