@@ -1,7 +1,13 @@
-//! Does nothing by default. Feature `bindgen` regenerates the bindings from installed headers into `OUT_DIR`; feature `link` emits the
+//! By default, it only refuses Windows. Feature `bindgen` regenerates the bindings from installed headers into `OUT_DIR`; feature `link` emits the
 //! link flags of libucp. Both find UCX through `UCX_DIR` (an installation prefix) or through pkg-config.
 
 fn main() {
+    // Every program with the core builds this crate first. `compile_error!` would come with dozens of other errors.
+    if std::env::var_os("CARGO_CFG_UNIX").is_none() {
+        println!("cargo::error=ucrpc needs Linux or macOS: on Windows, build and run it in WSL 2");
+        return;
+    }
+
     println!("cargo::rerun-if-changed=build.rs");
     #[cfg(any(feature = "bindgen", feature = "link"))]
     {

@@ -69,10 +69,6 @@
 //!
 //! `bindings.md`, next to the sources, says who owns which buffer and which thread may call what.
 
-// Without Unix, the crate is empty, so that this is the only error. An item would be removed with all others, but an attribute stays.
-#![cfg_attr(not(unix), doc = ::core::compile_error!("ucrpc needs Linux or macOS: on Windows, build and run it in WSL 2"))]
-#![cfg(unix)]
-
 mod build_info;
 mod environment;
 mod error;
