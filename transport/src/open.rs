@@ -28,5 +28,5 @@ pub(crate) use self::{
     opened::{Opened, RawSocket, Step},
     opening::Opening,
     rails::Arrival,
-    setup::{NO_TOKEN, Role},
+    setup::Role,
 };

@@ -27,7 +27,7 @@ const EXTRA_BLOCKS: u64 = 3;
 /// UCX keeps two completions, and closing an endpoint needs a third.
 const RESERVED_COMPLETIONS: u64 = 3;
 
-/// A worker's send buffers on one port.
+/// A worker's buffers of one kind on one port.
 #[derive(Debug, Clone, Copy)]
 pub struct Buffers {
     /// How many of them the worker's own reservation covers.
@@ -35,6 +35,13 @@ pub struct Buffers {
     /// UCX adds so many at a time, which take so many bytes, and never frees them.
     pub chunk: u64,
     pub chunk_bytes: u64,
+}
+
+impl Buffers {
+    /// The bytes by which the pool grows when so many buffers are in use.
+    fn growth(self, in_use: u64) -> u64 {
+        in_use.saturating_sub(self.included).div_ceil(self.chunk) * self.chunk_bytes
+    }
 }
 
 /// What the lengths of the send queues depend on.
@@ -83,12 +90,14 @@ impl Lengths {
 /// What connections take of a worker.
 #[derive(Debug, Clone, Copy)]
 pub struct Costs {
-    /// `None` if the user has sized the send queues. Connections then share them without a guarantee, and pay only for their rings.
+    /// `None` if the user has sized the send queues. Connections then share them without a guarantee, and pay for no send buffers.
     pub lengths: Option<Lengths>,
     pub pairs: u64,
     /// The bytes that a ring pins for each of the `pairs`, on all ports together.
     pub ring: u64,
     pub buffers: Buffers,
+    /// The receive buffers, if the context has direct reads. Each connection then keeps one with its peer's anchor.
+    pub anchors: Option<Buffers>,
     /// How often the buffers count: once for each port, and for each time that its device pins memory.
     pub copies: u64,
 }
@@ -96,10 +105,9 @@ pub struct Costs {
 impl Costs {
     /// The most bytes that so many connections add to their worker. Only one queue pair of each carries messages, which need buffers.
     fn of(&self, connections: u64) -> u64 {
-        let Buffers { included, chunk, chunk_bytes } = self.buffers;
         let buffers = self.lengths.map_or(0, |lengths| lengths.completions.min(connections * lengths.sends));
-        let chunks = buffers.div_ceil(chunk).saturating_sub(included.div_ceil(chunk));
-        chunks * chunk_bytes * self.copies + connections * self.pairs * self.ring
+        let anchors = self.anchors.map_or(0, |anchors| anchors.growth(connections));
+        (self.buffers.growth(buffers) + anchors) * self.copies + connections * self.pairs * self.ring
     }
 
     /// How many reads a connection may have in progress. The other half of its queue pair is left to messages.

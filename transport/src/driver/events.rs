@@ -15,7 +15,7 @@ use crate::{
         io::{Io, Source, Timer, WorkerSlot},
         ucx::{UcxLink, incoming::Held, workers::UcxOp},
     },
-    open::{Arrival, NO_TOKEN},
+    open::Arrival,
     outcome::Completion,
     proto::{
         batch,
@@ -24,7 +24,7 @@ use crate::{
         rails::probe::Probe,
     },
     shared::panics::guard,
-    ucx::{EndpointId, Event, WorkerId},
+    ucx::{EndpointId, Event, NO_TOKEN, WorkerId},
 };
 
 /// How often to call UCX's progress in one turn before looking at sockets and queues.

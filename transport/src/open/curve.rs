@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 
 use super::{
     opened::{self, Step},
-    setup::{Cx, NO_TOKEN, Role},
+    setup::{Cx, Role},
 };
 use crate::{
     Error, ErrorKind, Result,
     link::{Link, curve::CmLink, io::Io, ucx},
     proto::curve::{self, Features, Header},
     shared::info::{ConnectionInfo, Transport},
-    ucx::EndpointId,
+    ucx::{EndpointId, NO_TOKEN},
 };
 
 /// The number of the first message, for both sides.

@@ -17,9 +17,6 @@ use crate::{
     ucx::{Scope, Worker, WorkerId},
 };
 
-/// The token of operations whose completion nobody waits for.
-pub(crate) const NO_TOKEN: u64 = u64::MAX;
-
 /// Which side of the connection this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {

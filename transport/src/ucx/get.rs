@@ -114,3 +114,12 @@ impl Get {
         (self.address - len as u64, ptr::slice_from_raw_parts_mut(start, len))
     }
 }
+
+#[cfg(test)]
+impl Source {
+    /// A payload that no worker can fetch.
+    pub(crate) fn nowhere() -> Self {
+        let ep = EndpointId { worker: super::WorkerId::next(), index: 0, generation: 0 };
+        Self::Direct(Location { ep, address: 0, len: 1, key: PackedKey::new(&[]) })
+    }
+}

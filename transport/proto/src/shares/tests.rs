@@ -47,8 +47,9 @@ fn full_queue_pairs_fit_into_their_worker_and_its_reservation() {
         let dispatchers = rng.u64(1..70);
         let pairs = rng.u64(1..=4);
         let lengths = Lengths::choose(Resources { pairs, ..resources(Some(locked), dispatchers) });
+        let anchors = rng.bool().then_some(Buffers { included: 64, ..BUFFERS });
         let mut account =
-            Account::new(Costs { lengths: Some(lengths), pairs, ring: 4096, buffers: BUFFERS, copies: 1 });
+            Account::new(Costs { lengths: Some(lengths), pairs, ring: 4096, buffers: BUFFERS, anchors, copies: 1 });
         let (mut shares, overbooks) = (Vec::new(), rng.bool());
 
         for _ in 0..rng.usize(..2000) {
@@ -64,7 +65,8 @@ fn full_queue_pairs_fit_into_their_worker_and_its_reservation() {
         let (completions, buffers) = fill(&mut rng, lengths, pairs, shares.len() as u64);
         let growth = buffers.saturating_sub(BUFFERS.included).div_ceil(BUFFERS.chunk) * BUFFERS.chunk_bytes;
         assert!(overbooks || completions > 0, "seed {seed}");
-        assert!(growth + shares.len() as u64 * pairs * 4096 <= account.reserved(), "seed {seed}");
+        let anchored = anchors.map_or(0, |_| (shares.len() as u64).saturating_sub(64).div_ceil(96) * 96 * 8704);
+        assert!(growth + anchored + shares.len() as u64 * pairs * 4096 <= account.reserved(), "seed {seed}");
         assert!(growth * dispatchers <= locked / 4, "seed {seed}");
     }
 }

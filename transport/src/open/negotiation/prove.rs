@@ -9,7 +9,7 @@ use crate::{
     open::{
         endpoint::{close_endpoint, last_call, unusable},
         rails::Event,
-        setup::{Cx, NO_TOKEN, Role},
+        setup::{Cx, Role},
         socket::PING,
         terms::Terms,
     },
@@ -20,7 +20,7 @@ use crate::{
         silence::{self, Silence, Verdict},
     },
     retry::Shortfall,
-    ucx::EndpointId,
+    ucx::{EndpointId, NO_TOKEN},
 };
 
 /// With a slow server that takes no Ping, the proof may take so many times as long as the handshake before it. UCX needs several round trips

@@ -7,9 +7,9 @@ use crate::{
     Error, ErrorKind, RecvBuf, Result,
     link::{io::Io, ucx::workers::gone},
     memory::{Pool, PoolBuf},
-    open::{setup::NO_TOKEN, terms::Terms},
+    open::terms::Terms,
     proto::rails::probe::{Probe, Step},
-    ucx::{EndpointId, Payload},
+    ucx::{EndpointId, NO_TOKEN, Payload},
 };
 
 pub(super) struct Prover {
