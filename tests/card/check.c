@@ -15,6 +15,10 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "cables.h"
+
+void card_given_back(const void *start, size_t len);
+
 #define REQUIRE(condition) require(condition, #condition, __LINE__)
 
 static void require(bool is_true, const char *condition, int line) {
@@ -214,11 +218,11 @@ static void kill_peer(pid_t peer) {
     REQUIRE(kill(peer, SIGKILL) == 0 && waitid(P_PID, peer, &(siginfo_t){0}, WEXITED | WNOWAIT) == 0);
 }
 
-static void set_unplugged(pid_t process, bool is_unplugged) {
+static void set_cable(pid_t process, enum cable_state state) {
     char path[64];
     snprintf(path, sizeof path, "/proc/%d/card_unplugged", process);
     int file = open(path, O_WRONLY);
-    REQUIRE(dprintf(file, "%d\n", is_unplugged) > 0);
+    REQUIRE(dprintf(file, "%c\n", state) > 0);
     close(file);
 }
 
@@ -245,18 +249,65 @@ static void a_send_to_a_killed_process_fails(void) {
 }
 
 static void a_send_to_an_unplugged_process_fails(void) {
-    set_unplugged(start_stopped_peer(), true);
+    set_cable(start_stopped_peer(), UNPLUGGED);
     post(IBV_WR_SEND, 1);
     REQUIRE(awaited_status() == IBV_WC_RETRY_EXC_ERR);
 }
 
+static void giving_back_the_source_of_a_read_is_an_early_release(void) {
+    post(IBV_WR_RDMA_READ, LEN);
+    card_given_back(b.memory + LEN - 1, 1);
+}
+
+static void giving_back_the_target_of_a_read_is_an_early_release(void) {
+    post(IBV_WR_RDMA_READ, LEN);
+    card_given_back(a.memory, 1);
+}
+
+static void deregistering_the_source_of_a_send_is_an_early_release(void) {
+    post(IBV_WR_SEND, 1);
+    ibv_dereg_mr(a.region);
+}
+
+static void freeing_the_source_of_a_send_is_an_early_release(void) {
+    void *memory = calloc(1, LEN);
+    struct ibv_sge piece = {(uintptr_t)memory, LEN, ibv_reg_mr(domain, memory, LEN, 0)->lkey};
+    struct ibv_send_wr request = {.sg_list = &piece, .num_sge = 1, .opcode = IBV_WR_SEND}, *bad;
+    REQUIRE(ibv_post_send(a.pair, &request, &bad) == 0);
+    free(memory);
+}
+
+static void memory_is_free_beside_a_read_after_it_and_behind_a_closed_pair(void) {
+    post(IBV_WR_RDMA_READ, LEN - 1);
+    card_given_back(b.memory + LEN - 1, 1);
+    REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS);
+    card_given_back(a.memory, LEN);
+
+    post(IBV_WR_RDMA_READ, LEN);
+    ibv_destroy_qp(b.pair);
+    card_given_back(b.memory, LEN);
+}
+
+static void a_late_read_outlasts_the_retries_and_gets_the_later_bytes(void) {
+    set_cable(getpid(), LATE_READS);
+    post(IBV_WR_RDMA_READ, LEN);
+    for (int i = 0; i < 3; i++) {
+        usleep(RETRY_MS * 1000);
+        REQUIRE(!has_completion(&a));
+    }
+
+    b.memory[0] = 7;
+    set_cable(getpid(), WORKING);
+    REQUIRE(awaited_status() == IBV_WC_SUCCESS && a.memory[0] == 7);
+}
+
 static void sends_keep_their_order_when_the_cable_returns(void) {
     for (int i = 0; i < 2; i++) post_buffer();
-    set_unplugged(getpid(), true);
+    set_cable(getpid(), UNPLUGGED);
     post(IBV_WR_SEND, 1);
     REQUIRE(!has_completion(&a) && !has_completion(&b));
 
-    set_unplugged(getpid(), false);
+    set_cable(getpid(), WORKING);
     post(IBV_WR_SEND, 2);
     for (uint32_t len = 1; len <= 2; len++) REQUIRE(awaited_status() == IBV_WC_SUCCESS && completion_of(&b).byte_len == len);
 }
@@ -346,6 +397,12 @@ static const struct {
     CASE(a_stopped_process_acknowledges_only_what_it_has_buffers_for),
     CASE(a_send_to_a_killed_process_fails),
     CASE(a_send_to_an_unplugged_process_fails),
+    CASE(giving_back_the_source_of_a_read_is_an_early_release),
+    CASE(giving_back_the_target_of_a_read_is_an_early_release),
+    CASE(deregistering_the_source_of_a_send_is_an_early_release),
+    CASE(freeing_the_source_of_a_send_is_an_early_release),
+    CASE(memory_is_free_beside_a_read_after_it_and_behind_a_closed_pair),
+    CASE(a_late_read_outlasts_the_retries_and_gets_the_later_bytes),
     CASE(sends_keep_their_order_when_the_cable_returns),
     CASE(a_waiting_send_ends_with_its_pair),
     CASE(a_send_that_is_longer_than_the_buffer_fails),

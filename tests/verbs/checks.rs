@@ -16,20 +16,20 @@ pub fn trials() -> Vec<Trial> {
     for case in String::from_utf8_lossy(&list.stdout).lines() {
         let mut command = Command::new(&program);
         command.arg(case);
-        let has_dead_key = case.ends_with("is_a_dead_key");
-        trials.push(Trial::test(format!("card/{case}"), move || check(command, has_dead_key)));
+        let fault = ["dead key", "early release"].into_iter().find(|fault| case.replace('_', " ").ends_with(fault));
+        trials.push(Trial::test(format!("card/{case}"), move || check(command, fault)));
     }
     trials
 }
 
-fn check(mut command: Command, has_dead_key: bool) -> Result<(), Failed> {
+fn check(mut command: Command, fault: Option<&str>) -> Result<(), Failed> {
     let fabric = Fabric::new().ok_or("this needs the card")?;
     fabric.attach(&mut command);
     let output = command.output()?;
     assert!(output.status.success(), "{output:?}");
 
-    let verdict = fabric.judge("check");
-    assert_eq!(verdict.as_ref().is_err_and(|why| why.contains("dead key")), has_dead_key, "{verdict:?}");
+    let why = fabric.judge("check").err().unwrap_or_default();
+    assert!(fault.map_or(!why.contains("faults"), |fault| why.contains(fault)), "{why}");
     Ok(())
 }
 

@@ -19,6 +19,8 @@ static enum answer answer_to_send(struct pair *pair, struct work *work) {
 }
 
 static enum answer answer_to_read(struct pair *pair, struct work *work) {
+    if (work->len && is_delayed(pair, LATE_READS)) return RECEIVER_NOT_READY;
+
     enum ibv_wc_status status = read_from_peer(pair, work);
     if (status == IBV_WC_RETRY_EXC_ERR) return NO_ANSWER;
 
@@ -28,7 +30,7 @@ static enum answer answer_to_read(struct pair *pair, struct work *work) {
 }
 
 static enum answer answer_to(struct pair *pair, struct work *work) {
-    if (work->held) return NO_ANSWER;
+    if (work->held) return is_delayed(pair, LATE_SENDS) ? RECEIVER_NOT_READY : NO_ANSWER;
     if (work->status != IBV_WC_SUCCESS) return FINAL;
     if (work->claim) return answer_to_send(pair, work);
     return work->opcode == IBV_WC_RDMA_READ ? answer_to_read(pair, work) : FINAL;
@@ -46,7 +48,7 @@ static bool finish(struct pair *pair, struct work *work, uint64_t time) {
         work->status = IBV_WC_WR_FLUSH_ERR;
         return true;
     }
-    if (work->held && work->due <= time && peer_answers(pair)) start_held_work(pair);
+    if (work->held && work->due <= time && peer_answers(pair) && !is_delayed(pair, LATE_SENDS)) start_held_work(pair);
     if (work->due > time) return false;
 
     enum answer answer = answer_to(pair, work);
@@ -61,6 +63,12 @@ static bool finish(struct pair *pair, struct work *work, uint64_t time) {
     return false;
 }
 
+void release_work(struct work *work) {
+    remove_from_ledger(&work->local_entries);
+    remove_from_ledger(&work->remote_entry);
+    free(work->held);
+}
+
 static int poll_pair(struct pair *pair, int most, struct ibv_wc *completions) {
     int found = 0;
     uint64_t time = now();
@@ -69,7 +77,7 @@ static int poll_pair(struct pair *pair, int most, struct ibv_wc *completions) {
         pair->first_work = (pair->first_work + 1) % pair->work_capacity;
         pair->work_count--;
         pair->retrying_since = NEVER;
-        free(work->held);
+        release_work(work);
 
         bool is_error = work->status != IBV_WC_SUCCESS;
         if (is_error) fail_pair(pair);

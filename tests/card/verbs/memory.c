@@ -110,6 +110,7 @@ EXPORT struct ibv_mr *ibv_reg_mr(struct ibv_pd *domain, void *start, size_t len,
 
 EXPORT int ibv_dereg_mr(struct ibv_mr *region) {
     firmware_command(region->context);
+    check_ledger((uintptr_t)region->addr, region->length, region->lkey);
     end_key(region->lkey);
     // A device's own memory has no address, and pins nothing.
     if (region->addr) unpin(region->context, pages_of(region->addr, region->length).len);

@@ -3,17 +3,8 @@
 
 #include "objects.h"
 
-static bool is_unplugged(struct shared_pair *pair) {
-    return cables[pair->process].unplugged[0] == '1';
-}
-
-// Its work waits, as behind the messages of others at a busy receiver. Its card still takes and acknowledges what comes.
-static bool is_held_up(struct shared_pair *pair) {
-    return cables[pair->process].unplugged[0] == '2';
-}
-
 // A signal would still find a process whose parent has not waited for it, but that has no memory any more.
-static bool has_ended(pid_t process) {
+bool has_ended(pid_t process) {
     char byte;
     struct iovec here = {&byte, 1}, there = {NULL, 1};
     return process_vm_readv(process, &here, 1, &there, 1, 0) < 0 && errno == ESRCH;
@@ -26,8 +17,8 @@ struct shared_pair *reachable_pair(struct pair *from, uint32_t number, uint16_t 
     struct shared_pair *to = &fabric->pairs[number];
     if (!to->is_open || to->wire != card->wire) return NULL;
     if (!card->is_roce && to->lid != lid) return NULL;
-    if (is_held_up(shared_of(from))) return NULL;
-    return is_unplugged(shared_of(from)) || is_unplugged(to) ? NULL : to;
+    if (cable_of(shared_of(from)) == HELD_UP) return NULL;
+    return cable_of(shared_of(from)) == UNPLUGGED || cable_of(to) == UNPLUGGED ? NULL : to;
 }
 
 struct shared_pair *reachable_peer(struct pair *pair) {

@@ -280,6 +280,8 @@ impl RegionBuf {
 impl Drop for RegionBuf {
     fn drop(&mut self) {
         if !self.cut.range.is_empty() {
+            #[cfg(all(feature = "__card", debug_assertions, not(miri)))]
+            super::card::given_back(self);
             self.region.give_back(self.cut.range.clone());
         }
     }

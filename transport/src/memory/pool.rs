@@ -395,6 +395,8 @@ impl PoolBuf {
 
 impl Drop for Loan {
     fn drop(&mut self) {
+        #[cfg(all(feature = "__card", debug_assertions, not(miri)))]
+        super::card::given_back(self.run().bytes());
         self.leave_quota();
         self.handle.take();
         if let (Some(class), Some(run)) = (self.class, self.run.take()) {
