@@ -15,8 +15,8 @@ pub fn trials() -> Vec<Trial> {
 }
 
 /// Plants a host with two cards in this case's fabric, changes one file of each port that is named, and returns its folder.
-fn plant(changes: &[(&str, &str, &str)]) -> String {
-    let host = std::env::var("CARD_FABRIC").expect("the card") + "/server";
+pub fn plant(name: &str, changes: &[(&str, &str, &str)]) -> String {
+    let host = std::env::var("CARD_FABRIC").expect("the card") + "/" + name;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/card/plant.sh");
     assert!(Command::new("sh").arg(script).args([&host, "2"]).status().expect("sh runs").success());
 
@@ -36,7 +36,7 @@ async fn exchange(client: &EchoClient) {
 }
 
 async fn a_port_that_is_down_is_passed_over() {
-    let host = plant(&[("sim0", "state", "1: DOWN")]);
+    let host = plant("server", &[("sim0", "state", "1: DOWN")]);
     let (_server, client) = store::start(&[("CARD_HOST", &host)], PATIENCE / 2).await;
     assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
     exchange(&client).await;
@@ -50,7 +50,7 @@ async fn a_port_that_is_down_is_passed_over() {
 }
 
 async fn hosts_on_separate_fabrics_use_tcp() {
-    let host = plant(&[("sim0", "wire", "storage"), ("sim1", "state", "1: DOWN")]);
+    let host = plant("server", &[("sim0", "wire", "storage"), ("sim1", "state", "1: DOWN")]);
     let (_server, client) = store::start(&[("CARD_HOST", &host)], Duration::from_secs(1)).await;
     assert!(store::path(&client).starts_with("tcp, because ucx can't reach the peer"), "{}", store::path(&client));
     exchange(&client).await;

@@ -8,11 +8,13 @@ mod alarms;
 mod any_device;
 mod blocks;
 mod bulk;
+mod cable;
 mod checks;
 mod costs;
 mod counts;
 mod hosts;
 mod keys;
+mod late;
 mod paths;
 mod silent;
 mod stalls;
@@ -42,6 +44,7 @@ fn trials() -> Vec<Trial> {
         costs::trials(),
         hosts::trials(),
         keys::trials(),
+        late::trials(),
         paths::trials(),
         silent::trials(),
         stalls::trials(),
@@ -62,6 +65,7 @@ fn run(group: &str, case: &str) {
         "costs" => runtime.block_on(costs::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
         "keys" => runtime.block_on(keys::run(case)),
+        "late" => late::run(&runtime, case),
         "paths" => paths::run(case),
         "paths-client" => runtime.block_on(paths::run_client(case)),
         "paths-server" => runtime.block_on(paths::serve()),

@@ -8,7 +8,8 @@ use fastrand::Rng;
 use libtest_mimic::Trial;
 use testkit::{child, scale::scaled, wait::Wait};
 
-use self::node::{Cable, Node, QUOTA};
+use self::node::{Node, QUOTA};
+use crate::cable::Cable;
 use crate::store::PATIENCE;
 
 const CASES: [(&str, fn()); 6] = [

@@ -20,6 +20,7 @@ use ucrpc::{
 use ucrpc_http::Http;
 
 use crate::{
+    cable::Cable,
     counts::Counts,
     store::{
         self, EchoRequest, EchoResponse, PATIENCE,
@@ -31,13 +32,6 @@ use crate::{
 
 /// The receive quota of a node.
 pub const QUOTA: usize = 8 << 20;
-
-/// The values of `/proc/PID/card_unplugged`.
-pub enum Cable {
-    Working = 0,
-    Unplugged = 1,
-    SendsWait = 2,
-}
 
 /// The test's handle for such a process.
 pub struct Node {
@@ -66,8 +60,7 @@ impl Node {
     }
 
     pub fn set_cable(&self, cable: Cable) {
-        let file = format!("/proc/{}/card_unplugged", self.process.pid());
-        std::fs::write(file, (cable as u8).to_string()).expect("the card has this file");
+        cable.set(&self.process);
     }
 
     pub fn page(&self, path: &str) -> String {

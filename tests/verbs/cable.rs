@@ -1,0 +1,18 @@
+//! Changes the cable of a process on the card. `tests/card/cables.h` says what each state means.
+
+use testkit::child::Peer;
+
+pub enum Cable {
+    Working = 0,
+    Unplugged = 1,
+    SendsWait = 2,
+    LateReads = 3,
+    LateSends = 4,
+}
+
+impl Cable {
+    pub fn set(self, process: &Peer) {
+        let file = format!("/proc/{}/card_unplugged", process.pid());
+        std::fs::write(file, (self as u8).to_string()).expect("the card has this file");
+    }
+}

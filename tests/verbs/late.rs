@@ -1,0 +1,186 @@
+//! A connection ends while the card delays its transfers. No call may get wrong bytes, no memory may return while a card can touch it, and
+//! all of it must return in the end.
+//!
+//! The card itself reports early releases. Each range is also reused at once, which shows the copies that UCX makes too late.
+
+mod bodies;
+mod node;
+mod plan;
+mod proxy;
+
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use rustix::process::Signal;
+use testkit::{
+    child::{self, Peer},
+    scale::scaled,
+    wait::eventually,
+};
+use tokio::runtime::Runtime;
+
+use self::{
+    plan::{End, Late, NAMED, Plan, SEEDED, Side},
+    proxy::Proxy,
+};
+use crate::{cable::Cable, counts::Counts, hosts};
+
+const BOTH: [Side; 2] = [Side::Client, Side::Server];
+
+pub fn trials() -> Vec<Trial> {
+    let names = (0..scaled(12, 132)).map(|seed| format!("{SEEDED}{seed}")).chain(NAMED.map(String::from));
+    names.map(|name| child::trial(format!("late/{name}"), &[("UCX_LOG_FILE", "stderr")])).collect()
+}
+
+pub fn run(runtime: &Runtime, name: &str) {
+    match name {
+        "client" => runtime.block_on(node::main(Side::Client)),
+        "server" => runtime.block_on(node::main(Side::Server)),
+        _ => {
+            let mut case = Case::start(name);
+            case.delay_transfers(NAMED.contains(&name));
+            case.end();
+            case.judge();
+        }
+    }
+}
+
+struct Case {
+    plan: Plan,
+    nodes: [Peer; 2],
+    bystander: Peer,
+    proxy: Proxy,
+}
+
+impl Case {
+    fn start(name: &str) -> Self {
+        let plan = Plan::of(name);
+        println!("{plan:?}");
+
+        let host = (plan.ports == 2).then(|| hosts::plant("node1", &[]));
+        let mut environment = vec![("CASE", name)];
+        environment.extend(host.as_deref().map(|host| ("CARD_HOST", host)));
+        environment.extend(plan.segment.map(|size| ("UCX_RC_SEG_SIZE", size)));
+
+        // The bystander inherits this, so a flood uses up its few receive buffers.
+        node::limit_locked_memory(Some(1024));
+        let mut bystander = Peer::start_with("store", "serve", &environment);
+        let address = bystander.read_address();
+        environment.push(("BYSTANDER", &address));
+
+        let mut nodes = ["client", "server"].map(|side| Peer::start_with("late", side, &environment));
+        let proxy = Proxy::start(&nodes[Side::Server as usize].read_address());
+        let mut case = Self { plan, nodes, bystander, proxy };
+        case.tell(Side::Client, &format!("connect {}", case.proxy.address));
+
+        // These agree on direct reads, and register the pools.
+        for _ in 0..2 {
+            case.tell(Side::Client, "start");
+            case.tell(Side::Client, "succeed");
+            case.tell_all(&BOTH, "rest");
+        }
+        case
+    }
+
+    fn node(&self, side: Side) -> &Peer {
+        &self.nodes[side as usize]
+    }
+
+    /// The node ends if the command fails.
+    fn tell(&mut self, side: Side, command: &str) -> String {
+        println!("{side:?}: {command}");
+        self.node(side).write_line(command);
+        self.nodes[side as usize].read_line()
+    }
+
+    fn tell_all(&mut self, sides: &[Side], command: &str) {
+        sides.iter().for_each(|side| _ = self.tell(*side, command));
+    }
+
+    fn count(&self, side: Side, name: &str) -> u64 {
+        Counts::of(self.node(side).pid()).get(name)
+    }
+
+    /// If a thread is stalled, this returns early. The connection then ends at an earlier moment, which must be right too.
+    fn await_silence(&self) {
+        eventually("the cards fall silent", || {
+            let posts = || BOTH.map(|side| self.count(side, "reads") + self.count(side, "rdma_sends"));
+            let before = posts();
+            std::thread::sleep(Duration::from_millis(100));
+            posts() == before
+        });
+    }
+
+    fn delay_transfers(&mut self, is_named: bool) {
+        if self.plan.has_paused_bystander {
+            self.bystander.pause();
+            self.tell_all(&BOTH, "flood");
+        }
+
+        let delayed = self.plan.delayed();
+        let reads = self.count(delayed, "reads");
+        let cable = if self.plan.late == Late::Reads { Cable::LateReads } else { Cable::LateSends };
+        cable.set(self.node(delayed));
+        self.proxy.lag();
+
+        self.tell(Side::Client, "start");
+        if is_named && self.plan.late == Late::Reads && self.tell(delayed, "reads-directly") == "true" {
+            eventually("a read is posted", || self.count(delayed, "reads") > reads);
+        }
+        self.await_silence();
+        if self.plan.is_full {
+            self.tell(Side::Client, "fill");
+            self.await_silence();
+        }
+        self.tell_all(&BOTH, "claim");
+    }
+
+    /// Returns when the first side has given the connection up.
+    fn end(&mut self) {
+        match self.plan.end {
+            End::Socket(side) => self.proxy.cut(side),
+            End::Paused(side) => self.node(side).pause(),
+            End::Unplugged(side) => Cable::Unplugged.set(self.node(side)),
+            End::Killed(side) => {
+                self.node(side).signal(Signal::KILL);
+                self.proxy.cut(side.other());
+            }
+            End::DispatcherStops(side) => _ = self.tell(side, "stop"),
+            End::Closes(side) => _ = self.tell(side, "close"),
+        }
+
+        let first = match self.plan.end {
+            End::Socket(side) | End::DispatcherStops(side) | End::Closes(side) => side,
+            End::Paused(side) | End::Killed(side) => side.other(),
+            End::Unplugged(_) => self.plan.delayed(),
+        };
+        self.tell(first, "ended");
+        if let End::Paused(side) = self.plan.end {
+            self.node(side).resume();
+        }
+    }
+
+    fn judge(&mut self) {
+        let end = self.plan.end;
+        let living: Vec<_> = BOTH.into_iter().filter(|side| end != End::Killed(*side)).collect();
+
+        // What is still delayed happens now, while the second side has its connection.
+        self.await_silence();
+        if living.contains(&self.plan.delayed()) && end != End::Unplugged(self.plan.delayed()) {
+            Cable::Working.set(self.node(self.plan.delayed()));
+        }
+        self.await_silence();
+
+        BOTH.into_iter().for_each(|side| self.proxy.cut(side));
+        self.tell_all(&living, "ended");
+        self.tell_all(&living, "returned");
+
+        self.bystander.resume();
+        for side in living {
+            if end != End::Unplugged(side) && end != End::DispatcherStops(side) {
+                self.tell(side, "unharmed");
+            }
+            self.tell(side, "check");
+        }
+    }
+}
