@@ -9,9 +9,11 @@ use ucrpc::Bytes;
 use crate::store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request};
 
 const CASES: [&str; 2] = ["a_port_that_is_down_is_passed_over", "hosts_on_separate_fabrics_use_tcp"];
+const EFA: &str = "ucx_takes_a_port_of_efa_only_if_the_user_names_it";
 
 pub fn trials() -> Vec<Trial> {
-    CASES.map(|case| child::trial(format!("hosts/{case}"), &[])).into()
+    let efa = child::trial(format!("hosts/{EFA}"), &[("UCX_TLS", "rc"), ("SCHEME", "ucx")]);
+    CASES.map(|case| child::trial(format!("hosts/{case}"), &[])).into_iter().chain([efa]).collect()
 }
 
 /// Plants a host with two cards in this case's fabric, changes one file of each port that is named, and returns its folder.
@@ -40,13 +42,28 @@ async fn a_port_that_is_down_is_passed_over() {
     let (_server, client) = store::start(&[("CARD_HOST", &host)], PATIENCE / 2).await;
     assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
     exchange(&client).await;
+    assert!(read_bytes(&host, "sim0") == 0 && read_bytes(&host, "sim1") >= 1 << 20);
+}
 
-    let read_bytes = |card| {
-        let mut command = Command::new("cat");
-        command.arg(format!("/sys/class/infiniband/{card}/ports/1/hw_counters/read_bytes")).env("CARD_HOST", &host);
-        String::from_utf8_lossy(&command.output().expect("cat runs").stdout).trim().parse::<u64>().expect("a number")
-    };
-    assert!(read_bytes("sim0") == 0 && read_bytes("sim1") >= 1 << 20);
+fn read_bytes(host: &str, card: &str) -> u64 {
+    let mut command = Command::new("cat");
+    command.arg(format!("/sys/class/infiniband/{card}/ports/1/hw_counters/read_bytes")).env("CARD_HOST", host);
+    String::from_utf8_lossy(&command.output().expect("cat runs").stdout).trim().parse().expect("a number")
+}
+
+async fn name_efa_or_not() {
+    let host = plant("server", &[]);
+    let device = Path::new(&host).join("sys/class/infiniband/sim0/device");
+    fs::create_dir_all(&device).expect("a folder");
+    _ = fs::remove_file(device.join("driver"));
+    std::os::unix::fs::symlink("../../../bus/pci/drivers/efa", device.join("driver")).expect("a link");
+
+    for (devices, is_used) in [("all", false), ("sim0:1", true)] {
+        let (_server, client) = store::start(&[("CARD_HOST", &host), ("UCX_NET_DEVICES", devices)], PATIENCE / 2).await;
+        exchange(&client).await;
+        assert_eq!(read_bytes(&host, "sim0") > 0, is_used, "{devices}");
+        assert!(read_bytes(&host, "sim1") >= 1 << 20);
+    }
 }
 
 async fn hosts_on_separate_fabrics_use_tcp() {
@@ -60,6 +77,7 @@ pub async fn run(case: &str) {
     match case {
         "a_port_that_is_down_is_passed_over" => a_port_that_is_down_is_passed_over().await,
         "hosts_on_separate_fabrics_use_tcp" => hosts_on_separate_fabrics_use_tcp().await,
+        EFA => name_efa_or_not().await,
         _ => panic!("there is no case {case}"),
     }
 }

@@ -46,7 +46,7 @@ fn devices(root: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-fn has_driver(device: &Path, name: &str) -> bool {
+pub(super) fn has_driver(device: &Path, name: &str) -> bool {
     std::fs::read_link(device.join("device/driver")).is_ok_and(|driver| driver.ends_with(name))
 }
 

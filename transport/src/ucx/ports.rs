@@ -126,7 +126,7 @@ impl States {
 }
 
 /// `mlx5_0` for `mlx5_0:1`.
-fn device_of(port: &str) -> &str {
+pub(super) fn device_of(port: &str) -> &str {
     port.split(':').next().unwrap_or_default()
 }
 

@@ -68,8 +68,8 @@ fn efa(evidence: &Evidence<'_>) -> Option<Finding> {
     let names: Vec<&str> = evidence.devices.iter().filter(|d| d.is_efa).map(|d| d.name.as_str()).collect();
     (!names.is_empty()).then(|| {
         Finding::warning("rdma-efa", format!("{}: ucrpc does not support Amazon's EFA", names.join(", ")))
-            .effect("auto:// does not use it. ucx:// may, and then a call after a pause takes hundreds of milliseconds")
-            .fix("use auto:// or tcp://; for ucx://, set UCX_TLS=^ib")
+            .effect("calls take TCP instead. ucx:// uses it only if UCX_NET_DEVICES or UCX_TLS asks for it, which is slow and unsafe")
+            .fix("use auto:// or tcp://")
     })
 }
 
