@@ -24,7 +24,7 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 22] = [
+const GAUGES: [&str; 23] = [
     "busy_workers",
     "cached_bytes",
     "connections",
@@ -43,6 +43,7 @@ const GAUGES: [&str; 22] = [
     "ucx_endpoints",
     "ucx_held",
     "ucx_inflight",
+    "ucx_stuck_transfers",
     "ucx_parked_workers",
     "ucx_worker_bytes",
     "unread_bytes",

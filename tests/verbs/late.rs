@@ -20,7 +20,7 @@ use testkit::{
 use tokio::runtime::Runtime;
 
 use self::{
-    plan::{End, Late, NAMED, Plan, SEEDED, Side},
+    plan::{End, Late, NAMED, Plan, SEEDED, STUCK, Side},
     proxy::Proxy,
 };
 use crate::{cable::Cable, counts::Counts, hosts};
@@ -40,6 +40,9 @@ pub fn run(runtime: &Runtime, name: &str) {
             let mut case = Case::start(name);
             case.delay_transfers(NAMED.contains(&name));
             case.end();
+            if name == STUCK {
+                case.tell(Side::Client, "stuck");
+            }
             case.judge();
         }
     }

@@ -106,6 +106,9 @@ counters! {
         panics,
         /// UCX operations in flight.
         ucx_inflight,
+        /// Transfers that keep their memory although their connections have ended, because UCX has not stopped their queue pairs.
+        /// They are counted once a second.
+        ucx_stuck_transfers,
         /// UCX descriptors that received bodies occupy.
         ucx_held,
         /// UCX endpoints.

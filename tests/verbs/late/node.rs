@@ -93,6 +93,8 @@ impl Node {
                     start_filler(&mut self.calls, self.client.as_ref().expect("a client"), 100);
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
+                // These fill the pair even if a stalled dispatcher has made batches after all.
+                (0..70).for_each(|_| start_filler(&mut self.calls, self.client.as_ref().expect("a client"), 12_000));
             }
             "flood" => (0..400).for_each(|_| start_filler(&mut self.bystanders_calls, &self.bystander, 12_000)),
             // Each range gets a new owner as soon as it is free.
@@ -109,12 +111,16 @@ impl Node {
             "close" => self.close().await,
             "stop" => dispatcher.shutdown(),
             "ended" => SOON.until("the connection ends", || dispatcher.stats().connections <= 1).await,
+            "stuck" => {
+                SOON.until("the gauge rises", || dispatcher.stats().ucx_stuck_transfers >= numbers.end as u64).await
+            }
             "returned" => self.await_memory().await,
             "unharmed" => {
                 start_filler(&mut self.bystanders_calls, &self.bystander, 1);
                 let results = join("the bystander answers", &mut self.bystanders_calls).await;
                 results.into_iter().for_each(|result| result.expect("a call to the bystander"));
                 SOON.until("no operation is left", || dispatcher.stats().ucx_inflight == 0).await;
+                SOON.until("none counts as stuck", || dispatcher.stats().ucx_stuck_transfers == 0).await;
             }
             "check" => {
                 assert_eq!(bodies.wrong.load(Relaxed), 0, "calls have had wrong bytes");

@@ -5,15 +5,17 @@ use fastrand::Rng;
 const KIB: usize = 1 << 10;
 
 pub const SEEDED: &str = "memory_returns_late_enough_with_seed_";
+pub const STUCK: &str = "the_transfers_of_a_full_pair_count_as_stuck_until_it_drains";
 
 /// The cases that aim at one known fault each.
-pub const NAMED: [&str; 6] = [
+pub const NAMED: [&str; 7] = [
     "a_closing_client_keeps_what_its_server_reads",
     "a_closing_server_keeps_what_its_client_reads",
     "no_fragment_of_a_request_arrives_after_its_read_has_ended",
     "no_fragment_of_a_response_arrives_after_its_read_has_ended",
     "a_paused_bystander_keeps_no_memory_of_a_lost_peer",
     "a_pair_that_short_calls_have_filled_is_destroyed",
+    STUCK,
 ];
 
 /// How a body travels, which follows from its length and its pieces.
@@ -176,6 +178,7 @@ impl Plan {
             fragments(Side::Client, "2400"),
             Self { has_paused_bystander: true, ..lost() },
             Self { late: Late::Sends, is_full: true, ..lost() },
+            Self { late: Late::Sends, is_full: true, ..blocks(Side::Client, End::Socket(Side::Client)) },
         ];
         NAMED.into_iter().zip(plans).find(|(case, _)| *case == name).expect("a case").1
     }

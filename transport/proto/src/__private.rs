@@ -21,6 +21,7 @@ export! {
     header
     hello
     idle
+    inline
     lifecycle
     liveness
     negotiate

@@ -25,6 +25,7 @@
 //! | `liveness` | whether the peer still answers |
 //! | `lifecycle` | closing without losing what was sent |
 //! | `shares` | what each connection may hold of a UCX worker |
+//! | `inline` | which short messages a ConnectX may send inline |
 //! | `pinning`, `free` | where the pool's buffers lie, and which of its regions are pinned |
 //! | `retry` | when a channel tries a better transport again |
 //! | `wait`, `spin`, `idle`, `overtime`, `recovery` | when a waiting thread spins, and when it sleeps |
@@ -57,6 +58,7 @@ mod free;
 mod header;
 mod hello;
 mod idle;
+mod inline;
 mod key;
 mod lifecycle;
 mod liveness;

@@ -176,6 +176,7 @@ impl Core {
             return self.stale("no such connection over ucx");
         };
         core.heard(&mut self.io);
+        link.on_heard(core);
         if self.io.in_doubt && link.over_memory {
             self.io.heard_over_memory(link.ep);
         }

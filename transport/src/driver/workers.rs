@@ -50,6 +50,23 @@ impl Core {
             self.go_on_opening();
         }
         self.close_spares();
+        if self.io.next_stuck_count.take_if(|at| now >= *at).is_some() {
+            self.count_stuck_transfers();
+        }
+    }
+
+    #[cold]
+    fn count_stuck_transfers(&mut self) {
+        let mut stuck = 0;
+        for engine in self.io.engines() {
+            stuck += engine.ops.iter().filter(|(_, op)| self.conns.get(op.connection()).is_none()).count();
+            stuck += engine.worker.anchored_orphans();
+        }
+
+        self.io.shared.counters.ucx_stuck_transfers.set(stuck as u64);
+        if stuck > 0 {
+            self.io.count_stuck_transfers_soon();
+        }
     }
 
     /// Takes a worker from the thread that has started it, and resumes the openings that need it.

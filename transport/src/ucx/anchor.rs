@@ -31,4 +31,9 @@ impl Anchor {
         let at = payloads.iter().position(|(number, _)| *number == seq)?;
         payloads.remove(at).map(|(_, payload)| payload)
     }
+
+    /// How many payloads the operation's clone keeps although their connection has ended.
+    pub(super) fn orphans(&self) -> usize {
+        if Rc::strong_count(&self.0) == 1 { self.0.borrow().len() } else { 0 }
+    }
 }

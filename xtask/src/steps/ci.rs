@@ -79,7 +79,9 @@ pub(super) const STEPS: &[Step] = &[
         about: "on the simulated card: costs, paths, the demo, ucrpc fabric, tonic, the generated conversations, and the newest UCX",
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
-            "cargo xtask card cargo test --workspace --test verbs",
+            "cargo xtask card cargo test --workspace --test verbs -- --skip=late/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card \
+             cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) late/",
             "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc",
             "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
@@ -115,12 +117,16 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- blocks/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) late/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- keys/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- nothing_with_seed_1",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt any-device/a_paused",
         ],
         long_adds: &[
+            "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) late/",
             "cargo xtask card --connectx cargo test --workspace --test verbs -- costs/",
             "cargo xtask card --connectx cargo test --workspace --test verbs -- keys/",
             "cargo xtask card --connectx cargo test --workspace --test verbs -- silent/",
