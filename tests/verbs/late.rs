@@ -142,7 +142,13 @@ impl Case {
     fn end(&mut self) {
         match self.plan.end {
             End::Socket(side) => self.proxy.cut(side),
-            End::Paused(side) => self.node(side).pause(),
+            End::Paused(side) => {
+                self.node(side).pause();
+                // A paused peer is given up only if it holds memory.
+                if self.tell(side.other(), "outlast") == "connected" {
+                    self.proxy.cut(side.other());
+                }
+            }
             End::Unplugged(side) => Cable::Unplugged.set(self.node(side)),
             End::Killed(side) => {
                 self.node(side).signal(Signal::KILL);

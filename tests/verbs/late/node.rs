@@ -26,6 +26,8 @@ use crate::store::{self, PATIENCE, echo_client::EchoClient, echo_server::EchoSer
 
 const SOON: Wait = Wait::up_to(Duration::from_secs(30)).every(Duration::from_millis(5));
 
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// What the next owner of a range writes into it.
 const REUSED: u8 = 0xee;
 
@@ -45,7 +47,7 @@ fn connection(plan: &Plan) -> ConnectionConfig {
     let config = store::connection(PATIENCE / 2).linger(Duration::from_millis(100));
     match plan.end {
         End::Paused(_) | End::Unplugged(_) => {
-            config.keepalive(Some(Keepalive::default())).pause_timeout(Some(Duration::from_secs(3)))
+            config.keepalive(Some(Keepalive::default())).pause_timeout(Some(PAUSE_TIMEOUT))
         }
         _ => config,
     }
@@ -110,7 +112,10 @@ impl Node {
             "reads-directly" => print!("{}", store::reads_directly()),
             "close" => self.close().await,
             "stop" => dispatcher.shutdown(),
-            "ended" => SOON.until("the connection ends", || dispatcher.stats().connections <= 1).await,
+            "ended" => self.await_end().await,
+            "outlast" => {
+                print!("{}", timeout(2 * PAUSE_TIMEOUT, self.await_end()).await.map_or("connected", |()| "ended"))
+            }
             "stuck" => {
                 SOON.until("the gauge rises", || dispatcher.stats().ucx_stuck_transfers >= numbers.end as u64).await
             }
@@ -129,6 +134,10 @@ impl Node {
             }
             _ => panic!("there is no command {command}"),
         }
+    }
+
+    async fn await_end(&self) {
+        SOON.until("the connection ends", || self.bodies.dispatcher.stats().connections <= 1).await;
     }
 
     async fn close(&mut self) {
