@@ -66,10 +66,10 @@ build)
     install_chosen_releases
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
     export RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-clippy.sh"
-    "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
+    "$bin/maturin" build --quiet --profile dev --features ucrpc/__card --interpreter "$bin/python" --out "$out/dist"
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     # With the features of the whole workspace, the peers need no crate that the wheel has not built.
-    cargo build --quiet --locked --workspace --bins
+    cargo build --quiet --locked --workspace --bins --features ucrpc/__card
     mkdir -p "$out/generated"
     # Below tests/, the sources of the package do not hide the installed one.
     cd tests
