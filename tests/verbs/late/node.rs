@@ -60,7 +60,9 @@ async fn connect(bodies: &Bodies, address: &str, config: ConnectionConfig) -> Ec
 
     let client = EchoClient::new(channel);
     let lanes = store::path(&client);
-    assert_eq!(lanes.matches(card_lane().split('/').next().expect("a name")).count(), bodies.plan.ports, "{lanes}");
+    let ports = lanes.matches(card_lane().split('/').next().expect("a name")).count();
+    // UCX 1.13 takes only one of these two ports.
+    assert!(ports == bodies.plan.ports || (ports == 1 && store::ucx_version() < (1, 14, 0)), "{lanes}");
     client
 }
 
