@@ -296,7 +296,7 @@ fn failures_say_where_they_come_from(bed: &Bed) {
     let status = other.echo(EchoRequest::default()).blocking().unwrap_err();
     assert_eq!((status.code(), status.origin()), (Code::ENOSERVICE, Origin::Server));
     drop((server, nobody));
-    let channel = Channel::builder(bed.fixed_address()).on(&bed.client).connect_lazy().unwrap();
+    let channel = bed.channel_to(&bed.fixed_address()).connect_lazy().unwrap();
     let status = EchoClient::new(channel).echo(EchoRequest::default()).blocking().unwrap_err();
     assert_eq!(status.origin(), Origin::Connection, "{status:?}");
 }

@@ -29,7 +29,7 @@ use testkit::{
     child,
     echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server},
     relay::{Pass, Relay},
-    wait::{eventually, holds},
+    wait::{CALL_TIMEOUT, eventually, holds},
 };
 use ucrpc::cluster::Endpoint;
 use ucrpc::raw::client::{Call, RawCaller};
@@ -153,7 +153,7 @@ fn replicas<const N: usize>(bed: &Bed) -> [Replica; N] {
 }
 
 fn lazy(bed: &Bed, builder: ChannelBuilder) -> Channel {
-    builder.on(&bed.client).timeout(30 * SECOND).connect_lazy().unwrap()
+    builder.on(&bed.client).timeout(CALL_TIMEOUT).connect_lazy().unwrap()
 }
 
 /// A channel whose calls can go to all of its servers.

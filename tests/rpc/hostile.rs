@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use testkit::{
     echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way},
-    wait::eventually,
+    wait::{CALL_TIMEOUT, eventually},
 };
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
@@ -16,7 +16,7 @@ use ucrpc::raw::wire::{
     parse,
 };
 use ucrpc::transport::{ConnectionConfig, Keepalive, ListenConfig};
-use ucrpc::{Channel, Code, Server};
+use ucrpc::{Code, Server};
 
 use crate::bed::{Bed, Case, cases};
 use crate::unary::{bytes_of, request};
@@ -301,11 +301,11 @@ fn bad_responses_fail_alone(bed: &Bed) {
             _ => vec![b'X'; 64],
         })
     });
-    let builder = Channel::builder(&address).on(&bed.client).retry(no_retry()).max_message(2 << 20);
+    let builder = bed.channel_to(&address.parse().unwrap()).retry(no_retry()).max_message(2 << 20);
     let channel = builder.connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     let within = |timeout| client.echo(EchoRequest::default()).timeout(timeout).blocking();
-    let call = || within(Duration::from_secs(20));
+    let call = || within(CALL_TIMEOUT);
     assert_eq!(call().unwrap().payload, &b"ok"[..]);
     eventually("strays were counted", || channel.stats().stray_responses == 4);
     assert_eq!(call().unwrap_err().code(), Code::ERESPONSE);
@@ -340,11 +340,11 @@ fn a_call_ends_once_if_the_server_dies_within_its_response(bed: &Bed) {
             stream.write_all(&response[..cut.min(response.len())]).unwrap();
         }
     });
-    let channel = Channel::builder(&address).on(&bed.client).retry(no_retry()).connect_lazy().unwrap();
+    let channel = bed.channel_to(&address.parse().unwrap()).retry(no_retry()).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     for cut in 0..whole + 3 {
         tell.send(cut).unwrap();
-        let result = client.echo(EchoRequest::default()).timeout(Duration::from_secs(20)).blocking();
+        let result = client.echo(EchoRequest::default()).blocking();
         match result {
             // Correlation ids become longer, so a few more bytes than `whole` may be necessary.
             Ok(response) => {
@@ -381,7 +381,7 @@ fn a_call_is_repeated_if_the_server_closed_the_idle_connection(bed: &Bed) {
 
 fn repeats_call_after_close(bed: &Bed) -> bool {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let channel = Channel::builder(format!("tcp://{}", listener.local_addr().unwrap())).on(&bed.client);
+    let channel = bed.channel_to(&format!("tcp://{}", listener.local_addr().unwrap()).parse().unwrap());
     let channel = channel.connect_lazy().unwrap();
     channel.block_on(channel.connected()).unwrap();
     let silent = listener.accept().unwrap().0;
@@ -415,14 +415,14 @@ fn a_call_ends_once_if_the_server_dies_within_its_request(bed: &Bed) {
             end(stream, reset);
         }
     });
-    let channel = Channel::builder(&address).on(&bed.client).retry(no_retry()).connect_lazy().unwrap();
+    let channel = bed.channel_to(&address.parse().unwrap()).retry(no_retry()).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     // The length of the shortest request. The others have a few more bytes for their ids.
     let whole = call(1 << 20, "Echo", b"\x0a\x05hello").len();
     for (cut, reset) in (1..whole).flat_map(|cut| [(cut, false), (cut, true)]) {
         // Not before the first byte. If the connection is closed before the request leaves, the call uses another one.
         tell.send((cut, reset)).unwrap();
-        let result = client.echo(request("hello".into())).timeout(Duration::from_secs(20)).blocking();
+        let result = client.echo(request("hello".into())).blocking();
         let status = result.expect_err("nobody answered");
         let broken = [Code::EEOF, Code::ECONNRESET, Code::from_wire(32)];
         assert!(broken.contains(&status.code()), "after {cut} bytes: {status:?}");

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
+use testkit::wait::CALL_TIMEOUT;
 use tokio::sync::Notify;
 use ucrpc::raw::ServerInterceptor;
 use ucrpc::raw::call::Reply;
@@ -154,7 +155,7 @@ fn a_frame_above_a_limit_fails_alone_in_curves_format(_: &Bed) {
         let server = Server::builder().limits(at_server).service(EchoServer::new(Answers::default()));
         let server = server.on(&on).listen("ucx+cm://127.0.0.1:0").start().unwrap();
         let channel = ucrpc::Channel::builder(server.address()).limits(at_client).on(&on);
-        let client = EchoClient::new(channel.timeout(std::time::Duration::from_secs(60)).connect_lazy().unwrap());
+        let client = EchoClient::new(channel.timeout(CALL_TIMEOUT).connect_lazy().unwrap());
         refused(client.echo(request(vec![0; LARGE].into())).compress(how).blocking(), Code::EMSGSIZE, side);
         client.echo(request("still there".into())).blocking().unwrap();
         assert_eq!(server.stats().connections, 1);

@@ -186,8 +186,7 @@ fn a_recorded_brpc_client_gets_its_answers(bed: &Bed) {
 fn listen(bed: &Bed) -> (TcpListener, Channel) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("tcp://{}", listener.local_addr().unwrap());
-    let _ = bed;
-    (listener, Channel::builder(address.as_str()).connect_lazy().unwrap())
+    (listener, bed.channel_to(&address.parse().unwrap()).connect_lazy().unwrap())
 }
 
 fn call(channel: &Channel) -> Call<Channel, EchoRequest, EchoResponse> {

@@ -108,7 +108,7 @@ fn a_duplicate_of_a_call_has_its_message_and_its_attachment(bed: &Bed) {
 
 fn calls_to_a_dead_server_fail_fast_or_wait(bed: &Bed) {
     let address = bed.fixed_address();
-    let builder = || Channel::builder(&address).on(&bed.client).reconnect(backoff());
+    let builder = || bed.channel_to(&address).reconnect(backoff());
     let fast = EchoClient::new(builder().connect_lazy().unwrap());
     let status = fast.echo(EchoRequest::default()).blocking().unwrap_err();
     assert_ne!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
@@ -117,7 +117,7 @@ fn calls_to_a_dead_server_fail_fast_or_wait(bed: &Bed) {
     let waiting = EchoClient::new(builder().wait_for_ready(true).connect_lazy().unwrap());
     let status = waiting.echo(EchoRequest::default()).timeout(Duration::from_millis(100)).blocking().unwrap_err();
     assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
-    let call = waiting.echo(request(bytes_of(3, 3))).timeout(Duration::from_secs(30)).into_future();
+    let call = waiting.echo(request(bytes_of(3, 3))).into_future();
     std::thread::scope(|scope| {
         let answer = scope.spawn(|| waiting.caller().block_on(call));
         std::thread::sleep(Duration::from_millis(50));
@@ -341,7 +341,7 @@ fn connecting_counts_towards_the_deadline(bed: &Bed) {
     }
     // The system accepts connections while its queue has room, and nobody answers.
     let (address, _silent) = bed.silent();
-    let channel = Channel::builder(&address).on(&bed.client).connect_lazy().unwrap();
+    let channel = bed.channel_to(&address).connect_lazy().unwrap();
     let client = EchoClient::new(channel);
     let start = Instant::now();
     let status = client.echo(EchoRequest::default()).timeout(Duration::from_millis(100)).blocking().unwrap_err();
@@ -350,7 +350,7 @@ fn connecting_counts_towards_the_deadline(bed: &Bed) {
 }
 
 fn connects_to_nobody(bed: &Bed) {
-    let client = EchoClient::new(Channel::builder("mem://nobody").on(&bed.client).connect_lazy().unwrap());
+    let client = EchoClient::new(bed.channel_to(&"mem://nobody".parse().unwrap()).connect_lazy().unwrap());
     assert!(client.echo(EchoRequest::default()).timeout(Duration::from_millis(100)).blocking().is_err());
 }
 

@@ -12,7 +12,7 @@ use testkit::{
     backends::has_counters,
     counters::Counters,
     echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo},
-    wait::yield_once,
+    wait::{CALL_TIMEOUT, yield_once},
 };
 use ucrpc::{
     CallContext, Channel, Code, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server, ServerBuilder, Status,
@@ -39,8 +39,7 @@ fn here(bed: &Bed, server: ServerBuilder, on: RetryOn, test: impl AsyncFnOnce(&S
         let server = server.on(local.handle()).listen(bed.address()).start().unwrap();
         let mut policy = RetryPolicy::default();
         policy.on = on;
-        let channel =
-            Channel::builder(server.address()).on(local.handle()).retry(policy).timeout(Duration::from_secs(60));
+        let channel = Channel::builder(server.address()).on(local.handle()).retry(policy).timeout(CALL_TIMEOUT);
         let client = EchoClient::new(channel.connect_lazy().unwrap());
         client.caller().connected().await.unwrap();
         client.echo(EchoRequest::default()).await.unwrap();

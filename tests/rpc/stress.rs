@@ -21,10 +21,11 @@ pub const CASES: &[Case] = cases![random_faults_lose_and_leak_nothing,];
 pub const ON_SOCKETS: &[Case] = cases![random_cuts_lose_and_leak_nothing,];
 
 /// The number of calls and connections, and after how many bytes a connection may be cut. `UCRPC_STRESS=full` makes
-/// 100,000 calls over 100 connections (`cargo xtask test stress`).
+/// 100,000 calls over 100 connections (`cargo xtask test stress`), and `medium` is the short form of that step.
 fn scale() -> (u64, usize, u64) {
     match std::env::var("UCRPC_STRESS").as_deref() {
         Ok("full") => (100_000, 100, 1 << 20),
+        Ok("medium") => (10_000, 100, 120 << 10),
         // A batch sends 240 kB. Most connections must carry that much, or a busy machine answers no call before a cut.
         _ => (3_000, 12, 120 << 10),
     }
@@ -86,7 +87,7 @@ fn run(bed: &Bed, cut: bool) {
     let mut policy = RetryPolicy::default();
     policy.on = RetryOn::Never;
     let open = || -> Vec<Channel> {
-        let builder = || Channel::builder(address).on(&bed.client).timeout(Duration::from_secs(30));
+        let builder = || bed.channel_to(address);
         (0..connections).map(|_| builder().retry(policy.clone()).connect_lazy().unwrap()).collect()
     };
     // Make some calls first, so that the comparison does not count memory and descriptors that the process keeps.

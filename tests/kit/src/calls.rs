@@ -1,7 +1,7 @@
 //! Checks of the tests' service from the client's side, wherever the server is.
 
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use ucrpc::raw::call::{CallOptions, MethodName};
@@ -12,6 +12,7 @@ use ucrpc::raw::wire::MessageBuf;
 use ucrpc::{Code, Deadline, Streaming};
 
 use crate::echo::{EchoClient, EchoRequest, EchoResponse};
+use crate::wait::CALL_TIMEOUT;
 
 /// Bytes that depend on a seed. They come from a table, because a debug build would spend most of its time on computing them.
 pub fn bytes_of(seed: usize, len: usize) -> Bytes {
@@ -81,7 +82,7 @@ pub fn check_failures(client: &EchoClient) {
     // In an emulated guest, the handler's panic takes seconds to print its backtrace.
     let failing = |code| {
         let call = client.echo(EchoRequest { fail_with: code, ..EchoRequest::default() });
-        call.timeout(Duration::from_secs(60)).blocking().unwrap_err()
+        call.timeout(CALL_TIMEOUT).blocking().unwrap_err()
     };
     let status = failing(4242);
     assert_eq!((status.code(), status.message()), (Code::from_wire(4242), "as asked"));
@@ -92,7 +93,7 @@ pub fn check_failures(client: &EchoClient) {
         let method = MethodName::from_static(service, method);
         let message = MessageBuf::copy_from_slice(message, 64);
         let mut options = CallOptions::default();
-        options.deadline = Deadline::after(Instant::now(), Duration::from_secs(20));
+        options.deadline = Deadline::after(Instant::now(), CALL_TIMEOUT);
         let caller = client.caller();
         caller.block_on(caller.call(RawCall { method, message, options })).map(|response| response.message)
     };

@@ -6,6 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+/// The timeout of calls in tests that do not test one. A call may wait during its whole case, so this is nearly the time after which
+/// a suite ends the case. It only serves to name the call that hangs.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(140);
+
 /// Blocks this thread until `check` holds, for up to 20 seconds.
 #[track_caller]
 pub fn eventually<C: Check>(what: &str, check: impl FnMut() -> C) -> C::Value {

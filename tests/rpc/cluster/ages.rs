@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use prost::Message;
 use testkit::{
     echo::{Seen, Service, UNTIL_OPEN, Way},
-    wait::Wait,
+    wait::{CALL_TIMEOUT, Wait},
 };
 use ucrpc::{ServerBuilder, Streaming};
 use ucrpc_http::Http;
@@ -73,7 +73,7 @@ fn calls_and_streams_outlast_the_age_of_their_connection(bed: &Bed) {
 
 fn large_calls_outlast_the_age_of_their_connection(bed: &Bed) {
     let server = ageing().0.max_connection_age(3 * AGE).concurrent(true).listen(bed.address()).start().unwrap();
-    let channel = Channel::builder(server.address()).timeout(30 * SECOND).connect_lazy().unwrap();
+    let channel = Channel::builder(server.address()).timeout(CALL_TIMEOUT).connect_lazy().unwrap();
     let attachment = bytes_of(1, 2 << 20);
 
     let mut has_had_side = false;
@@ -221,7 +221,7 @@ fn real_haproxy_gives_a_new_server_its_share_within_two_ages(bed: &Bed) {
 /// Ends only if a call fails. One is nearly always running.
 async fn keep_calling<C: RawCaller>(caller: C, client: usize, answered_by: Arc<Mutex<BTreeMap<usize, String>>>) {
     loop {
-        let answer = slow_call(&caller, fastrand::u32(..2000)).repeatable(false).timeout(30 * SECOND).await.unwrap();
+        let answer = slow_call(&caller, fastrand::u32(..2000)).repeatable(false).timeout(CALL_TIMEOUT).await.unwrap();
         answered_by.lock().unwrap().insert(client, String::from_utf8_lossy(&answer.payload).into_owned());
     }
 }

@@ -8,7 +8,11 @@ use std::process::{Command, Stdio};
 use std::task::{Context, Wake, Waker};
 
 use rustix::process::Signal;
-use testkit::{process::Process, scale::scaled, wait::Wait};
+use testkit::{
+    process::Process,
+    scale::scaled,
+    wait::{CALL_TIMEOUT, Wait},
+};
 use tokio::signal::unix::{SignalKind, signal};
 use ucrpc::ServerBuilder;
 use ucrpc::transport::ConnectionConfig;
@@ -47,7 +51,7 @@ pub(super) fn channel_to(bed: &Bed, at: SocketAddr) -> Channel {
 
 pub(super) fn grpc_to(address: impl ucrpc::raw::IntoAddress) -> GrpcChannel {
     let patient = ConnectionConfig::default().connect_timeout(30 * SECOND);
-    GrpcChannel::builder(address).transport(patient).timeout(30 * SECOND).connect_lazy().unwrap()
+    GrpcChannel::builder(address).transport(patient).timeout(CALL_TIMEOUT).connect_lazy().unwrap()
 }
 
 fn a_listener_serves_one_server_after_another(bed: &Bed) {
@@ -317,7 +321,7 @@ fn side_connections_may_reach_another_process(bed: &Bed) {
     Wait::up_to(100 * SECOND).blocking("a side connection has joined after one was refused", || {
         eventually("the last channel has gone", || sides().open == 0);
         let before = sides().refused;
-        let channel = Channel::builder(&address).timeout(30 * SECOND).connect_lazy().unwrap();
+        let channel = Channel::builder(&address).timeout(CALL_TIMEOUT).connect_lazy().unwrap();
         channel.block_on(channel.connected()).unwrap();
         let process = call(&channel).blocking().unwrap().into_message().payload;
 

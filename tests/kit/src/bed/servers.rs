@@ -1,13 +1,12 @@
 //! Addresses, servers and channels on a test bed.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Duration;
 
 use ucrpc::transport::{Address, ConnectionConfig, Dispatcher, ListenConfig};
 use ucrpc::{Channel, ChannelBuilder, Server, ServerBuilder};
 
 use super::{Bed, with_long_deadlines};
-use crate::backends::in_guest;
+use crate::{backends::in_guest, wait::CALL_TIMEOUT};
 
 impl Bed {
     /// A new address to listen on.
@@ -60,9 +59,9 @@ impl Bed {
         self.channel_to(server.address())
     }
 
+    /// A channel whose calls outlast a busy machine. A case that tests a timeout sets its own.
     pub fn channel_to(&self, address: &Address) -> ChannelBuilder {
-        // This is generous, because other tests share the machine.
-        let channel = Channel::builder(address).on(&self.client).timeout(Duration::from_secs(30));
+        let channel = Channel::builder(address).on(&self.client).timeout(CALL_TIMEOUT);
         match patient() {
             Some(connection) => channel.transport(connection),
             None => channel,
