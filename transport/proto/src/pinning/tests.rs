@@ -137,12 +137,14 @@ fn a_cache_costs_about_what_it_keeps_and_no_region_is_pinned_over_and_over() {
 }
 
 #[test]
-fn a_server_that_keeps_nothing_copies_nothing_and_seldom_registers() {
+fn a_server_that_keeps_nothing_copies_nothing_and_stops_registering() {
     for seed in seeds() {
         let mut random = Rng::with_seed(seed);
         let lengths = random.choice([Load::draw(&mut random.clone()).lengths, MIB..64 * MIB]).unwrap();
         let mut host = Host::new(1 << random.usize(..7));
-        let mut bursts = |host: &mut Host| {
+        let bursts = |host: &mut Host| {
+            // Both rounds have the same lengths. Others could set a new peak, which needs more regions.
+            let mut random = random.clone();
             for _ in 0..3 {
                 for _ in 0..1000 {
                     let block = host.receive(draw_len(&mut random, &lengths));
@@ -156,7 +158,7 @@ fn a_server_that_keeps_nothing_copies_nothing_and_seldom_registers() {
 
         let first = bursts(&mut host);
         let later = bursts(&mut host);
-        assert!(host.copied == 0 && later <= host.moved / 100 + 2 * REGION, "{first} and {later} bytes: seed {seed}");
+        assert!(host.copied == 0 && later <= first / 4 + 2 * REGION, "{first} and {later} bytes: seed {seed}");
     }
 }
 
