@@ -13,7 +13,7 @@ use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy
 use super::{Case, On};
 use crate::{
     bed::{Bed, bed_with},
-    tools::{block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
+    tools::{block_for, block_on, check_numbered, eventually, numbered, scaled, soak_seconds},
 };
 
 pub const CASES: &[Case] = &[
@@ -21,6 +21,7 @@ pub const CASES: &[Case] = &[
     Case::all("a_soak_of_adaptive_dispatchers_loses_nothing", soak_adaptive).and_auto(),
     Case::all("a_soak_of_sleeping_dispatchers_loses_nothing", soak_event),
     Case::all("a_soak_of_mixed_dispatchers_loses_nothing", soak_mixed),
+    Case::all("each_frame_wakes_a_sleeping_receiver", one_at_a_time),
     Case::on("frames_that_come_when_a_sleep_ends_do_not_count_as_lost", On::NoVerbs, at_the_end_of_sleeps),
 ];
 
@@ -118,6 +119,20 @@ fn soak_mixed(bed: &Bed) {
     soak(bed, WaitPolicy::Adaptive { spin: Duration::from_micros(5) }, WaitPolicy::Event);
 }
 
+/// Nothing else wakes the receiver, so no other traffic hides a lost wake-up, as it often does in a soak.
+fn one_at_a_time(bed: &Bed) {
+    bed.server.set_wait_policy(WaitPolicy::Event);
+    let (client, mut server) = bed.pair(&ConnectionConfig::default().keepalive(None));
+
+    for number in 0..50 {
+        let sleeps = bed.server.stats().sleeps;
+        block_on(client.send(numbered(0, number, 8, 0))).unwrap();
+        assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, number));
+        eventually("the receiver sleeps again", || bed.server.stats().sleeps > sleeps);
+    }
+    assert_eq!(bed.server.stats().wake_detector_hits, 0);
+}
+
 /// Sends each frame when the detector is about to end the receiver's sleep.
 fn at_the_end_of_sleeps(bed: &Bed) {
     const DETECTOR: Duration = Duration::from_millis(4);
@@ -137,9 +152,9 @@ fn at_the_end_of_sleeps(bed: &Bed) {
         let took = time_to_announce(&client);
         server.blocking_recv().unwrap();
 
-        // The detector waits half of its time for a sender that was preempted between its frame and the wake-up.
+        // Over UCX, the detector waits only a while for a sender that was preempted between its frame and the wake-up.
         let stats = bed.server.stats();
-        if took >= DETECTOR / 2 {
+        if took >= DETECTOR / 2 && bed.backend.transport == "ucx" {
             excused = stats.wake_detector_hits;
         }
         assert_eq!(stats.wake_detector_hits, excused, "{stats:#?}");

@@ -48,15 +48,6 @@ enum Held {
     Landing(Landing),
 }
 
-/// Says if the peer must wake this side when it sends a frame.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Ringing {
-    Unasked,
-    Asked,
-    /// A frame has come without the bell. The connection stays armed, so a peer that was only descheduled rings before its next frame.
-    Overdue,
-}
-
 /// The state of a connection over shared memory.
 pub(crate) struct ShmLink {
     pub(crate) sending: Sending,
@@ -70,7 +61,6 @@ pub(crate) struct ShmLink {
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
-    ringing: Ringing,
 }
 
 impl ShmLink {
@@ -84,7 +74,6 @@ impl ShmLink {
             memory: MemoryWait::default(),
             is_watched: false,
             idle: 0,
-            ringing: Ringing::Unasked,
         }
     }
 
@@ -95,17 +84,8 @@ impl ShmLink {
         if !self.is_watched {
             self.is_watched = true;
             io.rings.push(key);
-            if self.ringing != Ringing::Overdue {
-                self.ringing = Ringing::Unasked;
-                self.reader.disarm();
-            }
+            self.reader.disarm();
         }
-    }
-
-    /// The peer has rung its bell, or written to the socket.
-    pub(crate) fn on_bell(&mut self, key: Key, io: &mut Io) {
-        self.ringing = Ringing::Unasked;
-        self.watch(key, io);
     }
 
     /// The dispatcher no longer looks at the rings in every turn, because the connection is armed.
@@ -119,13 +99,7 @@ impl ShmLink {
             return Ok(false);
         }
 
-        let is_armed = self.sending.arm(&mut self.reader, self.held.is_none())?;
-        if !is_armed || self.held.is_some() {
-            self.ringing = Ringing::Unasked;
-        } else if self.ringing == Ringing::Unasked {
-            self.ringing = Ringing::Asked;
-        }
-        Ok(is_armed)
+        self.sending.arm(&mut self.reader, self.held.is_none())
     }
 
     /// Says which core this thread runs on. Returns whether the peer was last seen on the same one.
@@ -133,18 +107,15 @@ impl ShmLink {
         self.reader.shares_core(core)
     }
 
-    /// Has the frames served that wait although nobody looks at the ring. Returns true if a slow peer does not explain them.
+    /// Has the frames served that wait although nobody looks at the ring. Returns true if their bell should have rung by now, and
+    /// false if the peer may have been stopped just before it rings.
     pub(crate) fn serve_unseen(&mut self, key: Key, io: &mut Io) -> bool {
         if self.held.is_some() || self.is_watched || !self.reader.has_records() {
             return false;
         }
 
-        let may_be_late = self.ringing == Ringing::Asked;
-        if may_be_late {
-            self.ringing = Ringing::Overdue;
-        }
         self.watch(key, io);
-        !may_be_late
+        self.reader.has_announced_records()
     }
 
     /// Sends and receives what is possible now. Returns true if anything has moved.
@@ -337,7 +308,7 @@ impl ShmLink {
     /// Reads the socket, and does what is possible afterwards.
     fn listen(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.reader.listen()?;
-        self.on_bell(core.key, io);
+        self.watch(core.key, io);
         self.look(core, io).map(drop)
     }
 

@@ -371,6 +371,11 @@ impl Reader {
         !self.ring.is_empty()
     }
 
+    /// Whether frames are waiting for which the peer has finished ringing. Releases up to 0.1.4 never say so.
+    pub(crate) fn has_announced_records(&self) -> bool {
+        self.ring.has_announced()
+    }
+
     /// Publishes the core that this side runs on. Returns `true` if the peer was last seen on the same one. Then it cannot answer
     /// before this side sleeps.
     pub fn shares_core(&mut self, core: usize) -> bool {

@@ -35,7 +35,9 @@ impl<const FENCED: bool> Segment<FENCED> {
             Word::Written => &self.words[0],
             Word::Taken => &self.words[1],
             Word::Sleep => &self.words[2],
-            Word::Core | Word::FewMappings | Word::Released(_) => unreachable!("the models do without"),
+            Word::Core | Word::FewMappings | Word::Announced | Word::Released(_) => {
+                unreachable!("the models do without")
+            }
         }
     }
 }

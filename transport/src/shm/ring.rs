@@ -117,6 +117,12 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
         self.published = self.written;
         self.mine.store(Word::Written, self.written);
     }
+
+    /// Tells the peer that no further bell will come for the published records.
+    #[inline]
+    pub(super) fn mark_announced(&self) {
+        self.mine.store(Word::Announced, self.published);
+    }
 }
 
 /// The end that takes records out. To its reader, the ring is a pipe of bytes.
@@ -173,6 +179,11 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.peer.load(Word::Written) == self.next
+    }
+
+    /// Returns true if bytes wait for which no further bell will come.
+    pub(super) fn has_announced(&self) -> bool {
+        self.peer.load(Word::Announced) > self.next
     }
 
     /// Returns true if no bytes wait, after this side has said that it will sleep.

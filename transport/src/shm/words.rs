@@ -34,6 +34,9 @@ pub(super) enum Word {
     Core,
     /// 1 while the owner's process is short of memory mappings. It then asks for as few new buffers as possible.
     FewMappings,
+    /// The value of `Written` up to which the owner has rung, or has seen no need to. The peer reads it only to tell a lost wake-up
+    /// from a late one, so its cache line stays with the owner.
+    Announced,
     /// How often the owner has finished reading a buffer of the peer with this number.
     Released(u8),
 }
@@ -47,6 +50,7 @@ impl Word {
             Self::Sleep => 256,
             Self::Core => 384,
             Self::FewMappings => 512,
+            Self::Announced => 640,
             Self::Released(slot) => 1024 + 8 * slot as usize,
         }
     }

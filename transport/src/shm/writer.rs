@@ -215,7 +215,14 @@ impl Writer {
             if self.caller.must_ring(&self.sides.peer, News::Records) {
                 self.sides.ring();
             }
+            self.ring.mark_announced();
         }
+    }
+
+    /// Does what a thread has done that is stopped in the middle of [`Self::publish`].
+    #[cfg(test)]
+    pub(crate) fn begin_to_publish(&mut self) {
+        self.ring.publish();
     }
 
     /// Whether there is room for a frame, after this side has said that it will sleep.
