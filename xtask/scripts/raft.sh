@@ -2,8 +2,9 @@
 # raft.sh build: lints and builds the packages in raft/, with their tests, examples and benchmarks.
 # raft.sh describe: checks their documentation, and writes rustdoc's description of each library to raft/target/api/doc.
 # raft.sh test [ARGUMENT...]: runs all their tests. With UCRPC_LONG=1, openraft also validates its state at each access.
+# raft.sh cargo ARGUMENT...: runs any other command of cargo there.
 #
-# All three use one build of the dependencies, which `cargo clippy` and `cargo doc` would go through a second time.
+# All of them use one build of the dependencies, which `cargo clippy` and `cargo doc` would go through a second time.
 set -eu
 scripts=$(cd "$(dirname "$0")" && pwd)
 cd "$scripts/../../raft"
@@ -27,8 +28,11 @@ test)
     exec cargo test ${UCRPC_LONG:+--config profile.dev.package.validit.debug-assertions=true} --no-fail-fast -- \
         --include-ignored --test-threads=4 "$@"
     ;;
+cargo)
+    exec cargo "$@"
+    ;;
 *)
-    echo "use build, describe or test" >&2
+    echo "use build, describe, test or cargo" >&2
     exit 2
     ;;
 esac

@@ -35,14 +35,19 @@ impl Cause {
     }
 }
 
+pub(crate) fn runs_tests(line: &str) -> bool {
+    ["cargo test ", "miri test "].iter().any(|words| line.contains(words)) && !line.contains("--no-run")
+}
+
+/// The filters behind ` -- `. Options must have their value in the same word, as in `--skip=name`.
+pub(crate) fn named_in(line: &str) -> impl Iterator<Item = &str> {
+    let arguments = line.split_once(" -- ").map_or("", |(_, arguments)| arguments);
+    arguments.split_whitespace().filter(|word| !word.starts_with('-'))
+}
+
 impl<'a> Filters<'a> {
-    /// Reads the filters behind ` -- `. Options must have their value in the same word, as in `--skip=name`.
     pub(crate) fn of(line: &'a str) -> Self {
-        let runs_tests =
-            ["cargo test ", "miri test "].iter().any(|words| line.contains(words)) && !line.contains("--no-run");
-        let arguments = line.split_once(" -- ").map_or("", |(_, arguments)| arguments);
-        let filters = arguments.split_whitespace().filter(|word| !word.starts_with('-'));
-        let unmatched = if runs_tests { filters.chain([""]).collect() } else { Vec::new() };
+        let unmatched = if runs_tests(line) { named_in(line).chain([""]).collect() } else { Vec::new() };
         Self { unmatched, failed: Vec::new(), cause: Cause::BeforeReport }
     }
 
@@ -67,6 +72,10 @@ impl<'a> Filters<'a> {
             Some(&"") => Err("no test ran".to_owned()),
             Some(filter) => Err(format!("the filter `{filter}` matches no test")),
         }
+    }
+
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.failed.is_empty()
     }
 
     /// The names of the first tests that have failed, and the first panic, to put before an error.

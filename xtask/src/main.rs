@@ -1,7 +1,4 @@
-//! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` moves files over each transport,
-//! `cargo xtask card` and `rdma-vm` run a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
-//! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, `cargo xtask book` builds the manual,
-//! `cargo xtask rdma-report` tests an RDMA device, and `cargo xtask dist` makes a release.
+//! The project's own commands, which `cargo xtask --help` lists.
 
 #![forbid(unsafe_code)]
 
@@ -15,9 +12,11 @@ mod book;
 mod card;
 mod demo;
 mod dist;
+mod dry_run;
 mod filters;
 mod install;
 mod lean;
+mod mutate;
 mod need;
 mod rdma_report;
 mod rdma_vm;
@@ -50,6 +49,10 @@ enum Command {
     Test(test::Args),
     /// Runs each matching test 50 times while its threads pause at seeded places, to find those that fail now and then
     Stress(stress::Args),
+    /// Plants known faults in a copy of the sources, and fails if the tests miss one
+    Mutate(mutate::Args),
+    /// Checks that the filters of all steps match tests and that all mutations apply, without running any
+    DryRun(dry_run::Args),
     /// Moves files over TCP, shared memory and RDMA, shows the fallback to TCP, and prints latencies
     Demo(demo::Args),
     /// Runs a command on a simulated RDMA card, at native speed and without root
@@ -78,6 +81,8 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Test(args) => test::run(&args),
         Command::Stress(args) => stress::run(&args),
+        Command::Mutate(args) => mutate::run(&args),
+        Command::DryRun(args) => dry_run::run(&args),
         Command::Demo(args) => demo::run(&args),
         Command::Card(args) => card::run(&args),
         Command::RdmaVm(args) => rdma_vm::run(&args),

@@ -19,6 +19,13 @@ pub(crate) enum Fault {
     NotRun(String),
 }
 
+impl From<Fault> for String {
+    fn from(fault: Fault) -> Self {
+        let (Fault::Failed(why) | Fault::NotRun(why)) = fault;
+        why
+    }
+}
+
 /// Where the output of a command goes, and which share of the processors it gets.
 pub(crate) enum Mode<'a> {
     Foreground,
@@ -42,7 +49,17 @@ pub(crate) fn lines(lines: &[&str], mode: Mode<'_>) -> Result<(), Fault> {
 
 /// Like [`lines`], and adds the CPU time of their processes to `cpu`.
 pub(crate) fn timed_lines(lines: &[&str], mut mode: Mode<'_>, cpu: &mut Duration) -> Result<(), Fault> {
-    lines.iter().try_for_each(|line| one(line, &mut mode, cpu))
+    lines.iter().try_for_each(|line| one(line, &mut Filters::of(line), &mut mode, cpu))
+}
+
+/// Runs a line, and returns true if one of its tests fails. Any other failure, such as that of its build, is an error.
+pub(crate) fn fails_a_test(line: &str) -> Result<bool, Fault> {
+    let mut filters = Filters::of(line);
+    match one(line, &mut filters, &mut Mode::Foreground, &mut Duration::default()) {
+        Ok(()) => Ok(false),
+        Err(_) if filters.has_failures() => Ok(true),
+        Err(fault) => Err(fault),
+    }
 }
 
 /// Waits until a child has ended, without reaping it. Returns its CPU time, with that of the descendants that were waited for.
@@ -61,11 +78,10 @@ fn cpu_time(child: &Child) -> Option<Duration> {
     }
 }
 
-fn one(line: &str, mode: &mut Mode<'_>, cpu: &mut Duration) -> Result<(), Fault> {
+fn one(line: &str, filters: &mut Filters<'_>, mode: &mut Mode<'_>, cpu: &mut Duration) -> Result<(), Fault> {
     mode.print(&format!("$ {line}"));
     let failed = |error: std::io::Error| Fault::Failed(format!("{line}: {error}"));
     let mut child = shell(line, mode).spawn().map_err(failed)?;
-    let mut filters = Filters::of(line);
     for output in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).split(b'\n')) {
         let output = output.map_err(failed)?;
         let output = String::from_utf8_lossy(&output);
@@ -95,7 +111,14 @@ fn shell(line: &str, mode: &Mode<'_>) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Fault, Mode, lines, timed_lines};
+    use super::{Duration, Fault, Mode, fails_a_test, lines, timed_lines};
+
+    #[test]
+    fn a_broken_build_is_no_failed_test() {
+        assert!(matches!(fails_a_test("echo test one ... FAILED; exit 101"), Ok(true)));
+        assert!(matches!(fails_a_test("echo test one ... ok"), Ok(false)));
+        assert!(fails_a_test("echo could not compile; exit 101").is_err());
+    }
 
     #[test]
     fn cpu_time_counts_the_work_of_descendants_and_not_their_sleep() {

@@ -7,6 +7,7 @@ mod ci;
 mod default;
 mod lints;
 mod long;
+pub(crate) mod slot;
 mod step;
 
 pub(crate) use self::step::Step;

@@ -9,7 +9,7 @@ mod sites;
 use std::{env, fs, io, path::Path, process::ExitCode};
 
 pub(crate) use self::args::Args;
-use crate::run::{self, Fault, Mode};
+use crate::run::{self, Mode};
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     if let Some(program) = &args.program {
@@ -32,10 +32,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     runner.extend(env::args().skip(1).filter(|arg| arg != "--").chain(["--program".to_owned()]));
 
     let line = format!(r#"{cargo} {programs} --no-fail-fast --config 'target."cfg(unix)".runner={runner:?}'"#);
-    match run::lines(&[&line], Mode::Foreground) {
-        Ok(()) => Ok(ExitCode::SUCCESS),
-        Err(Fault::Failed(why) | Fault::NotRun(why)) => Err(why),
-    }
+    run::lines(&[&line], Mode::Foreground)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn run_program(args: &Args, program: &Path) -> io::Result<ExitCode> {

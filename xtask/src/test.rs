@@ -12,7 +12,7 @@ use crate::{
     need::{self, Need},
     report,
     run::{self, Fault, Mode},
-    steps::{self, Step, Tier},
+    steps::{self, Step, Tier, slot},
 };
 
 /// Arguments of `cargo xtask test`.
@@ -51,7 +51,12 @@ fn after_help() -> String {
         let rows: String = steps.iter().map(|step| format!("  {:<13} {}\n", step.name, step.about)).collect();
         format!("{}:\n{rows}", tier.title())
     };
-    steps::TIERS.iter().map(tier).collect::<Vec<_>>().join("\n")
+    let tiers = steps::TIERS.iter().map(tier).collect::<Vec<_>>().join("\n");
+    format!(
+        "{tiers}\n--ci also runs the short form of one of these steps: {}.\nThe commit chooses it, unless {} names a step or `none`.",
+        slot::MEMBERS.join(", "),
+        slot::VARIABLE
+    )
 }
 
 impl Args {
@@ -113,7 +118,10 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     }
 
     let started = Instant::now();
-    let steps = args.chosen();
+    let mut steps = args.chosen();
+    if args.ci && args.steps.is_empty() {
+        steps.extend(slot::step()?);
+    }
     if !args.no_install {
         install(&steps.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>());
     }

@@ -1,4 +1,4 @@
-//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 55 minutes on two cores.
+//! The steps that `--ci` adds. With the default steps, the lints and the slot, they must stay within 60 minutes on two cores at 2.0 GHz.
 
 use super::{
     default::PROGRAMS_UNIT_TESTS,
@@ -29,6 +29,12 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_LONG=1 cargo test --workspace --no-fail-fast",
             "cargo test --workspace --test compare_hosts -- --ignored",
         ]),
+        ..STEP
+    },
+    Step {
+        name: "dry-run",
+        about: "the filters of all steps match tests, and all mutations apply",
+        lines: &["cargo xtask dry-run"],
         ..STEP
     },
     Step {
@@ -237,7 +243,7 @@ pub(super) const STEPS: &[Step] = &[
             "CARGO_TARGET_DIR=target/lint cargo run --quiet -p xtask --features api -- api --check --raft",
             "sh xtask/scripts/raft-released.sh",
         ],
-        lines: &["sh xtask/scripts/raft.sh test"],
+        lines: &["sh xtask/scripts/raft.sh test", "cargo xtask dry-run --raft"],
         long: Long::Runs(&[
             // It needs tonic, and with that other features of most dependencies.
             "cd raft && cargo clippy --locked -p raft-bench --all-targets -- -D warnings",

@@ -1,6 +1,6 @@
-//! The steps that take too long for CI.
+//! The steps that take too long for each run of CI. The short forms of some take turns in [its slot](super::slot).
 
-use super::step::{FULL_COUNTS, STEP, Step};
+use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
     LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES,
@@ -166,10 +166,16 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "mutants",
+        about: "the tests find each fault that xtask/src/mutate/table.rs plants in the transport",
+        lines: &["cargo xtask mutate"],
+        ..STEP
+    },
+    Step {
         name: "raft-mutants",
         about: "the test of each safety rule of ucblk fails if the rule is taken out",
         needs: &[ROOT, DISK_TOOLS],
-        lines: &["bash xtask/scripts/raft-mutants.sh"],
+        lines: &["cargo xtask mutate --raft"],
         ..STEP
     },
     Step {
@@ -181,28 +187,35 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "stress",
-        about: "100,000 calls over 100 connections with random faults, on every transport",
+        about: "100,000 calls over 100 connections with random faults, on every transport; in the short form, 10,000",
         needs: &[UCX],
-        lines: &["UCRPC_STRESS=full cargo test --release -p ucrpc --test rpc -- --nocapture random_"],
+        lines: &["UCRPC_STRESS=medium cargo test --workspace --test rpc -- random_"],
+        long: Long::Runs(&["UCRPC_STRESS=full cargo test --release -p ucrpc --test rpc -- --nocapture random_"]),
         ..STEP
     },
     Step {
         name: "soak",
-        about: "bursts between dispatchers and calls from tokio for a minute each, and 10,000 connections that open and end, on every backend",
+        about: "bursts between dispatchers and calls from tokio for a minute each, and 10,000 connections that open and end, on every \
+                backend; the short form has a twentieth of the bursts and connections, on three backends",
         needs: &[UCX, PIP],
         lines: &[
-            "UCRPC_SOAK_SECONDS=${UCRPC_SOAK_SECONDS:-60} cargo test --release -p ucrpc --test contract -- \
+            "UCRPC_BACKENDS=tcp,shm,ucx-posix UCRPC_SOAK_SECONDS=3 cargo test --workspace --test contract -- \
              --test-threads=1 a_soak_of",
-            "UCRPC_BACKENDS=-ucx-tcp UCRPC_CYCLES=10000 cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
-            // Over its TCP, Debian's UCX 1.13 now and then crashes on so many short connections (sys/bindings.md).
-            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp UCRPC_CYCLES=10000 \
-             cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
-            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
-            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
-            "cargo test --release -p ucrpc --test ordinary -- --test-threads=1 messages_in_turn",
-            "cargo test --release -p ucrpc --test ordinary -- generated_conversations calls_outlive_a_flow",
+            "UCRPC_BACKENDS=tcp,shm,ucx-posix UCRPC_CYCLES=500 cargo test --workspace --test contract -- cycles",
         ],
-        long: FULL_COUNTS,
+        long: Long::Runs(&[
+            "UCRPC_LONG=1 UCRPC_SOAK_SECONDS=${UCRPC_SOAK_SECONDS:-60} cargo test --release -p ucrpc --test contract -- \
+             --test-threads=1 a_soak_of",
+            "UCRPC_LONG=1 UCRPC_BACKENDS=-ucx-tcp UCRPC_CYCLES=10000 cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
+            // Over its TCP, Debian's UCX 1.13 now and then crashes on so many short connections (sys/bindings.md).
+            "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp UCRPC_CYCLES=10000 \
+             cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 messages_in_turn",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- generated_conversations",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- calls_outlive_a_flow",
+        ]),
         ..STEP
     },
     Step {
@@ -228,7 +241,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "san",
         about: "the queues and the rings of shared memory under AddressSanitizer and ThreadSanitizer",
         lines: &[
-            "sh xtask/scripts/asan.sh cargo test --workspace --lib -- queue:: memory::spare:: shm::",
+            "sh xtask/scripts/asan.sh cargo test --workspace --lib -- queue:: spare:: shm::",
             "sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::",
         ],
         ..STEP

@@ -1,4 +1,4 @@
-//! One case for each rule that random faults may miss. `xtask/scripts/raft-mutants.sh` takes each rule out, and expects its case to fail.
+//! One case for each rule that random faults may miss. `cargo xtask mutate --raft` takes each rule out, and expects its case to fail.
 
 use ucblk::nbd::Disk;
 use ucblk::proto::change::Kind;

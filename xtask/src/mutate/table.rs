@@ -1,0 +1,107 @@
+//! The faults that the tests must find. Add one when a test has missed a fault, or is the only guard of a rule.
+
+use super::mutation::Mutation;
+
+/// The line that runs one case of ucblk.
+macro_rules! ucblk {
+    ($case:literal) => {
+        concat!("cd raft && cargo test --test cluster -- --include-ignored --exact ", $case)
+    };
+}
+
+/// Faults in a crate come before those in the crates that depend on it, which saves builds.
+pub(crate) const MUTATIONS: &[Mutation] = &[
+    Mutation {
+        name: "forgotten-peak",
+        file: "transport/proto/src/pinning/limit.rs",
+        from: " + (peak - lent)",
+        to: "",
+        test: "cargo test -p ucrpc-proto --lib -- pinning::tests::a_server_that_keeps_nothing",
+    },
+    Mutation {
+        name: "lost-bell",
+        file: "transport/src/shm/sides.rs",
+        from: "pub(super) fn ring(&self) {",
+        to: "pub(super) fn ring(&self) {
+                 static BELLS: AtomicUsize = AtomicUsize::new(1);
+                 if BELLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 10 == 0 { return; }",
+        test: "cargo test --workspace --test contract -- shm/each_frame_wakes",
+    },
+    Mutation {
+        name: "unconfirmed-read",
+        file: "raft/ucblk/src/node/replica.rs",
+        from: "self.confirm().await?;\n        let data",
+        to: "if !self.raft.is_leader() { return Err(ucrpc_openraft::not_leader(None)); } let data",
+        test: ucblk!("rules/a_deposed_leader_answers_no_read"),
+    },
+    Mutation {
+        name: "repeated-write",
+        file: "raft/ucblk/src/machine.rs",
+        from: "is_new.then(",
+        to: "true.then(",
+        test: ucblk!("rules/a_repeated_write_takes_effect_once"),
+    },
+    Mutation {
+        name: "unfenced-owner",
+        file: "raft/ucblk/src/machine.rs",
+        from: "if self.is_owned_by(write.epoch)",
+        to: "if self.ownership.is_open",
+        test: ucblk!("rules/an_old_owner_is_fenced"),
+    },
+    Mutation {
+        name: "unsynced-log",
+        file: "raft/ucblk/src/store/wal.rs",
+        from: "self.log.flush(true,",
+        to: "self.log.flush(false,",
+        test: ucblk!("syncs/no_write_is_answered_without_a_sync"),
+    },
+    Mutation {
+        name: "unsynced-checkpoint",
+        file: "raft/ucblk/src/store/image.rs",
+        from: "self.sync().map(|()| synced)",
+        to: "Ok(synced)",
+        test: ucblk!("syncs/a_checkpoint_syncs_before_it_renames"),
+    },
+    Mutation {
+        name: "ignored-hash",
+        file: "raft/ucblk/src/command/verify.rs",
+        from: "|(a, b)| a != b",
+        to: "|_| false",
+        test: ucblk!("rot/a_stale_superblock_is_noticed"),
+    },
+    Mutation {
+        name: "hidden-damage",
+        file: "raft/ucblk/src/store/volume/intake.rs",
+        from: "takes_damage: true",
+        to: "takes_damage: false",
+        test: ucblk!("rot/a_lost_checksum_brings_no_old_block_back"),
+    },
+    Mutation {
+        name: "torn-voter",
+        file: "raft/ucblk/src/node/recovery.rs",
+        from: "if last >= Some(&needed)",
+        to: "if true",
+        test: ucblk!("tears/a_torn_replica_elects_nobody_who_lacks_its_entries"),
+    },
+    Mutation {
+        name: "cached-file",
+        file: "raft/ucblk/src/store/folder.rs",
+        from: ".write(true))?;\n        handle.reload()",
+        to: ".write(true))?; handle.sync()",
+        test: ucblk!("pools/a_transfer_into_a_full_pool_is_repeated/true"),
+    },
+    Mutation {
+        name: "cached-log",
+        file: "raft/ucblk/src/store/reload.rs",
+        from: ", &content)?;",
+        to: ", &content[..0])?;",
+        test: ucblk!("pools/a_log_is_written_again_where_only_the_cache_has_it"),
+    },
+    Mutation {
+        name: "cached-scrub",
+        file: "raft/ucblk/src/store/image.rs",
+        from: "self.inspect_in(range, Source::Disk)",
+        to: "self.inspect(range)",
+        test: ucblk!("pools/verify_and_the_scrub_read_the_disk"),
+    },
+];
