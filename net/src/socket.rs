@@ -57,7 +57,8 @@ impl TcpSocket {
 
     /// Opens a connection, as [`TcpStream::connect`] does.
     ///
-    /// A server that does not use this crate needs a second connection. That has the same options and local address.
+    /// A server that does not use this crate needs a second connection. That has the same options and local address. On
+    /// macOS it has a new socket, which keeps only the options that tokio can set.
     ///
     /// # Errors
     /// Why the connection failed.

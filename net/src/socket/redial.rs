@@ -55,13 +55,14 @@ impl Redial {
     }
 }
 
-/// The options that tokio's `TcpSocket` has on all systems, except for those that every stream sets itself.
+/// The options that tokio's sockets have on all systems, except for those that every stream sets itself.
 struct Options {
     keepalive: Option<bool>,
     reuse_address: Option<bool>,
     reuse_port: Option<bool>,
     send_buffer: Option<usize>,
     receive_buffer: Option<usize>,
+    ttl: Option<u32>,
     tos: Option<u32>,
     traffic_class: Option<u32>,
 }
@@ -74,6 +75,7 @@ impl Options {
             reuse_port: socket.reuse_port().ok(),
             send_buffer: socket.send_buffer_size().ok(),
             receive_buffer: socket.recv_buffer_size().ok(),
+            ttl: socket.ttl_v4().ok(),
             tos: socket.tos_v4().ok(),
             traffic_class: socket.tclass_v6().ok(),
         }
@@ -95,6 +97,7 @@ impl Options {
         change(default.reuse_port, self.reuse_port, |is_on| socket.set_reuse_port(is_on))?;
         change(default.send_buffer, self.send_buffer, |bytes| socket.set_send_buffer_size(bytes))?;
         change(default.receive_buffer, self.receive_buffer, |bytes| socket.set_recv_buffer_size(bytes))?;
+        change(default.ttl, self.ttl, |ttl| socket.set_ttl_v4(ttl))?;
         change(default.tos, self.tos, |tos| socket.set_tos_v4(tos))?;
         change(default.traffic_class, self.traffic_class, |class| socket.set_tclass_v6(class))
     }
