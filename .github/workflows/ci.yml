@@ -27,6 +27,18 @@ jobs:
       - run: rustup toolchain install ${{ matrix.rust }} --profile minimal
       - run: cargo +${{ matrix.rust }} xtask test
 
+  # The suites need Linux, so this runs the README's program, the tool and a call in Python.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: rustup toolchain install stable --profile minimal
+      - run: sh xtask/scripts/on-macos.sh
+
   # Both tiers, on the system and with the compiler that the lints and the API list are written for.
   ci:
     runs-on: ubuntu-latest
@@ -59,7 +71,7 @@ jobs:
         run: |
           apt-get update
           cargo xtask test --ci docs features instructions tunnel
-          cargo xtask test msrv
+          cargo xtask test msrv macos portable portable-py
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
       - if: matrix.part == 'main' && github.event_name == 'schedule'

@@ -18,6 +18,9 @@ HERE = Path(__file__).parent
 PATIENCE = 60.0
 _RUN_TIME = 5 * PATIENCE
 
+# The package under test has the code for macOS, so it has neither shared memory nor UCX.
+IS_PORTABLE = "UCRPC_PORTABLE" in os.environ
+
 _sockets = tempfile.TemporaryDirectory(prefix="ucrpc-")
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from support import PATIENCE, listen_address, start_script, until
+from support import IS_PORTABLE, PATIENCE, listen_address, start_script, until
 from test_cancellation import eventually
 from test_manual import blocks
 
@@ -129,7 +129,7 @@ def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
 ) -> None:
     """Without the manual's interceptor, only the handler of a load can rely on that."""
     monkeypatch.setattr(_pieces, "_BATCH", 100_000)
-    overlap_loads(kind, is_guarded, seed, ["tcp", "shm", "ucx"][seed % 3])
+    overlap_loads(kind, is_guarded, seed, "tcp" if IS_PORTABLE else ["tcp", "shm", "ucx"][seed % 3])
 
 
 def overlap_loads(kind: str, is_guarded: bool, seed: int, transport: str) -> None:

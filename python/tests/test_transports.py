@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 import servers
 from probe_rpc import AsyncProbeClient, Note, ProbeClient
-from support import PATIENCE, listen_address, run, rust_program, start, start_server
+from support import IS_PORTABLE, PATIENCE, listen_address, run, rust_program, start, start_server
 
 import ucrpc
 
@@ -28,7 +28,7 @@ def address(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 def expected_transport(address: str) -> str:
-    return address.partition(":")[0].replace("auto", "shm")
+    return address.partition(":")[0].replace("auto", "tcp" if IS_PORTABLE else "shm")
 
 
 def notes(*numbers: int) -> list[Note]:

@@ -3,6 +3,7 @@
 #   It also installs the oldest pydantic that we support, and in python/target/released the wheels that releases.sh chooses.
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
 # python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the wheels of all releases are peers.
+# python.sh portable [ARGUMENT...]: after build, makes a wheel with the code for macOS, and runs the tests that need nothing of Linux.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
 # python.sh torch: after build, installs that wheel in python/target/torch, and compiles the tests' device. torch is that of
 #   TORCH_PYTHON, by default conda-forge's for CPUs. With one for CUDA, the tests take the host's GPUs.
@@ -86,6 +87,18 @@ test)
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
+portable)
+    rm -rf "$out/portable"
+    # As for a release, the two native modules have one file name.
+    cargo clean --quiet --locked -p ucrpc-python
+    RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-portable.sh" \
+        "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/portable/dist"
+    cargo clean --quiet --locked -p ucrpc-python
+    pip_install --no-deps --target "$out/portable/site" "$out"/portable/dist/*.whl
+    cd tests
+    UCRPC_PORTABLE=1 UCRPC_RELEASES=none PYTHONPATH=$out/portable/site exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
+        --ignore=test_released.py -m 'not linux' -k 'not shm and not ucx' "$@"
+    ;;
 torch)
     bin=$out/torch/bin
     "${TORCH_PYTHON:-../target/tools/torch/bin/python}" -m venv --clear "$out/torch"
@@ -114,7 +127,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, api, test, torch, devices, fuzz or models" >&2
+    echo "use build, api, test, portable, torch, devices, fuzz or models" >&2
     exit 2
     ;;
 esac

@@ -154,6 +154,10 @@ pub(crate) const FOREIGN_RUST: Need = conda(
      rust-std-x86_64-pc-windows-msvc=1.94.0",
     || works("target/tools/rust-foreign/bin/rustc --version"),
 );
+/// A C compiler and linker for macOS that needs no SDK.
+pub(crate) const ZIG: Need = conda("zig", "zig=0.13", || works("target/tools/zig/bin/zig version"));
+/// gVisor.
+pub(crate) const RUNSC: Need = debian("runsc", || works("runsc --version"));
 /// The compiler of releases, with the standard libraries of both architectures.
 pub(crate) const DIST_RUST: Need = conda(
     "rust-dist",

@@ -7,7 +7,7 @@ use super::{
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
     MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, TORCH, UCX,
-    UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
+    UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -190,6 +190,14 @@ pub(super) const STEPS: &[Step] = &[
         about: "ucrpc-tonic compiles for macOS and Windows, without the core",
         needs: &[FOREIGN_RUST],
         builds: &["sh xtask/scripts/tonic-elsewhere.sh"],
+        ..STEP
+    },
+    Step {
+        name: "macos",
+        about: "the README's program links for macOS; in the long form, the other crates compile for it, and Windows gets one error",
+        needs: &[FOREIGN_RUST, ZIG],
+        builds: &["sh xtask/scripts/foreign.sh link"],
+        long_adds: &["sh xtask/scripts/foreign.sh check", "sh xtask/scripts/foreign.sh windows"],
         ..STEP
     },
     Step {

@@ -2,9 +2,9 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
+    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
     LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES,
-    REDIS, ROOT, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS,
+    REDIS, ROOT, RUNSC, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -43,6 +43,37 @@ pub(super) const STEPS: &[Step] = &[
         about: "programs that know nothing of ucrpc, through ucrpc tunnel",
         needs: &[UCX, REDIS, IPERF, POSTGRES],
         lines: &["cargo test --workspace --test tunnel -- --ignored"],
+        ..STEP
+    },
+    Step {
+        name: "portable",
+        about: "the contract and the RPC suite over TCP, with the code for macOS; in the long form, also over its other transports",
+        lines: &[
+            // Only Linux can prove that the server has read nothing.
+            "UCRPC_BACKENDS=tcp sh xtask/scripts/portable.sh cargo test --workspace --test contract --test rpc --no-fail-fast -- \
+             --test-threads=$((2*$(nproc))) --skip=a_call_is_repeated_if_the_server_closed_the_idle_connection",
+        ],
+        long_adds: &[
+            "UCRPC_BACKENDS=unix,mem,tls sh xtask/scripts/portable.sh cargo test --workspace --test contract",
+            "sh xtask/scripts/portable.sh cargo test --workspace --test streams -- a_socket_keeps_its_options",
+            "sh xtask/scripts/portable.sh cargo test -p ucrpc-transport --lib -- os::",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "portable-py",
+        about: "Python's tests that need nothing of Linux, with the code for macOS",
+        needs: &[VENV, CURL, ETCD, HISTORY],
+        lines: &["sh xtask/scripts/python.sh build", "sh xtask/scripts/python.sh portable"],
+        ..STEP
+    },
+    Step {
+        name: "gvisor",
+        about: "in real gVisor, a call whose server dies runs once",
+        needs: &[RUNSC, ROOT],
+        lines: &[
+            r#"cargo test --workspace --test restricted --config 'target."cfg(unix)".runner="runsc --root=target/runsc --network=none --ignore-cgroups do"' -- host/"#,
+        ],
         ..STEP
     },
     Step {
