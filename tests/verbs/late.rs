@@ -61,7 +61,8 @@ impl Case {
         println!("{plan:?}");
 
         let host = (plan.ports == 2).then(|| hosts::plant("node1", &[]));
-        let mut environment = vec![("CASE", name)];
+        // The plain card reads only when it is polled. Hardware may finish a whole queue before UCX finds room to cancel it.
+        let mut environment = vec![("CASE", name), ("UCX_RC_TX_MAX_POLL", "64")];
         environment.extend(host.as_deref().map(|host| ("CARD_HOST", host)));
         environment.extend(plan.segment.map(|size| ("UCX_RC_SEG_SIZE", size)));
 
