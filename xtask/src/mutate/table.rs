@@ -9,6 +9,18 @@ macro_rules! ucblk {
     };
 }
 
+/// The line that runs cases of `tests/verbs/late` with a UCX that has direct reads.
+macro_rules! late {
+    ($card:literal, $cases:literal) => {
+        concat!(
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask ",
+            $card,
+            " cargo test --workspace --test verbs -- late/",
+            $cases
+        )
+    };
+}
+
 /// Faults in a crate come before those in the crates that depend on it, which saves builds.
 pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
@@ -26,6 +38,20 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
                  static BELLS: AtomicUsize = AtomicUsize::new(1);
                  if BELLS.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 10 == 0 { return; }",
         test: "cargo test --workspace --test contract -- shm/each_frame_wakes",
+    },
+    Mutation {
+        name: "unanchored-bodies",
+        file: "transport/src/ucx/am.rs",
+        from: "Hold::Anchor(anchor.clone())",
+        to: "Hold::Anchor(Anchor::default())",
+        test: late!("card", "a_closing_"),
+    },
+    Mutation {
+        name: "fragmented-get",
+        file: "transport/src/ucx/fetch.rs",
+        from: "registry.needs.copied_get",
+        to: "registry.needs.copied_get.max(16_382)",
+        test: late!("card --connectx", "no_fragment_"),
     },
     Mutation {
         name: "unconfirmed-read",

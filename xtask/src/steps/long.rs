@@ -199,6 +199,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "mutants",
         about: "the tests find each fault that xtask/src/mutate/table.rs plants in the transport",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &["cargo xtask mutate"],
         ..STEP
     },
