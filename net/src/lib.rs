@@ -46,8 +46,8 @@
 //! - Over RDMA, the process itself sends what was written, not the kernel. So when `main` returns or somebody calls `exit`,
 //!   the process waits until the peers have everything. It gives up if they take nothing for 10 s. A process that is killed
 //!   or aborts loses what it had not sent, and the peer's reads fail with `ConnectionReset`.
-//! - A peer that does not answer for 3 s counts as dead, and reads and writes fail with `TimedOut`. Other programs and `tcp://`
-//!   get about 15 s. [`TcpStream::set_keepalive`] changes that over TCP.
+//! - A peer that does not answer for about 30 s counts as dead, and reads and writes fail with `TimedOut`. An RDMA card gives up
+//!   after about 7 s, and a peer up to version 0.1.4 after 3 s. [`TcpStream::set_keepalive`] changes that.
 //! - Over RDMA, no descriptor carries the bytes. Socket options are accepted, but [`TcpStream::try_io`] and
 //!   [`TcpStream::into_std`] fail with `Unsupported`.
 //!
@@ -68,7 +68,7 @@ mod wire;
 
 use std::{io, time::Duration};
 
-use ucrpc_transport::{ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
+use ucrpc_transport::{__private::outage, ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
 
 pub use self::{address::ToSocketAddrs, listener::TcpListener, socket::TcpSocket, stream::TcpStream};
 pub use ucrpc_transport::{Address, ConnectionInfo, FallbackReason, Keepalive, Transport};
@@ -90,7 +90,7 @@ fn dispatchers() -> io::Result<Dispatchers> {
 fn config() -> ConnectionConfig {
     // About as much as the kernel buffers for a TCP connection.
     const WINDOW: u64 = 4 << 20;
-    ConnectionConfig::default()
+    outage::prepare(ConnectionConfig::default(), outage::PATIENCE)
         .byte_stream(true)
         .send_queue_bytes(WINDOW)
         .recv_window_bytes(WINDOW)

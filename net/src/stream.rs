@@ -15,6 +15,7 @@ use std::{
 use bytes::{BufMut, Bytes};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
+use ucrpc_transport::__private::outage::PATIENCE;
 use ucrpc_transport::{__private::os, Connection, ConnectionInfo, Keepalive, Transport};
 
 use crate::{
@@ -24,8 +25,8 @@ use crate::{
     wire::{Frames, Kernel, Wire, either},
 };
 
-/// For peers that do not use this crate. They may be far away, on a network that often loses packets.
-const PATIENT: Keepalive = Keepalive { interval: Duration::from_secs(5), deadline: Duration::from_secs(15) };
+/// Outlasts a short outage, and many lost probes.
+const PATIENT: Keepalive = Keepalive { interval: Duration::from_secs(2), deadline: PATIENCE };
 
 /// A connection over RDMA or TCP: tokio's [`TcpStream`](tokio::net::TcpStream).
 pub struct TcpStream {
@@ -83,9 +84,8 @@ impl TcpStream {
         let wire = Kernel::new(socket.fd.into(), socket.ahead)?;
         // A keepalive of the program's own stays as it is.
         if !SockRef::from(&wire.socket).keepalive()? {
-            let has_greeted = info.as_ref().is_some_and(|info| info.fallback_reason.is_some());
             // The stream also works if no thread is left to watch it.
-            let _ = wire.set_keepalive(Some(if has_greeted { Keepalive::default() } else { PATIENT }));
+            let _ = wire.set_keepalive(Some(PATIENT));
         }
         Ok(Self::of(Wire::Kernel(wire), info))
     }
@@ -363,12 +363,18 @@ impl TcpStream {
     }
 
     /// Says when a peer that does not answer counts as dead, so that reads and writes fail with `TimedOut`. With `None`, only the
-    /// kernel's own limits hold. A peer that is merely slow to read is never given up. Over RDMA, this changes nothing.
+    /// kernel's own limits hold. A peer that is merely slow to read is never given up.
+    ///
+    /// Over RDMA, only the deadline counts. It can shorten the wait through an outage, down to 2.3 s, but not extend it.
     ///
     /// # Errors
     /// Of the system.
     pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
-        if let Wire::Kernel(wire) = self.wire() { wire.set_keepalive(keepalive) } else { Ok(()) }
+        match self.wire() {
+            Wire::Kernel(wire) => wire.set_keepalive(keepalive)?,
+            Wire::Frames(wire) => wire.set_keepalive(keepalive),
+        }
+        Ok(())
     }
 
     /// Makes dropping the stream reset the connection: the peer gets an error instead of the end of the stream, and what

@@ -354,19 +354,21 @@ fn cut(stream: &TcpStream) {
 
 #[tokio::test]
 async fn a_dead_network_is_noticed_in_seconds_and_a_slow_reader_is_not_given_up() {
-    // Less than other programs get. The kernel alone would take a quarter of an hour, or for ever.
+    // Less than the default. The kernel alone would take a quarter of an hour, or for ever.
     const SOON: Duration = Duration::from_secs(14);
     let lost = async |bytes: usize| {
         let (mut client, mut server) = pair("auto://").await;
         // Nothing of the handshake is left to send again.
         client.write_all(b"x").await.unwrap();
         server.read_u8().await.unwrap();
+        client.set_keepalive(Some(ucrpc_net::Keepalive::default())).unwrap();
         cut(&server);
         let talk = async { client.write_all(&vec![0; bytes]).await.and(client.read(&mut [0]).await) };
         assert_eq!(timeout(SOON, talk).await.expect("noticed").unwrap_err().kind(), ErrorKind::TimedOut, "{bytes}");
     };
     let slow = async {
         let (mut client, mut server) = pair("auto://").await;
+        client.set_keepalive(Some(ucrpc_net::Keepalive::default())).unwrap();
         let (all, mut read) = (vec![1; 20 << 20], vec![0; 20 << 20]);
         let late = async {
             tokio::time::sleep(Duration::from_secs(5)).await;
@@ -375,4 +377,19 @@ async fn a_dead_network_is_noticed_in_seconds_and_a_slow_reader_is_not_given_up(
         tokio::try_join!(client.write_all(&all), late).unwrap();
     };
     tokio::join!(lost(0), lost(1), lost(20 << 20), slow);
+}
+
+#[tokio::test]
+async fn a_quiet_and_a_busy_stream_survive_an_outage() {
+    let survives = async |bytes: usize| {
+        let (mut client, mut server) = pair("auto://").await;
+        cut(&server);
+        client.write_all(&vec![7; bytes]).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+
+        SockRef::from(&server).detach_filter().unwrap();
+        client.write_all(&[7]).await.unwrap();
+        timeout(PATIENCE, server.read_exact(&mut vec![0; bytes + 1])).await.unwrap().unwrap();
+    };
+    tokio::join!(survives(0), survives(1000));
 }

@@ -37,6 +37,7 @@ pub(crate) struct Settings {
     retry: String,
     hedge: Option<f64>,
     wait_for_ready: bool,
+    outage_timeout: Option<f64>,
     max_message: usize,
 }
 
@@ -78,6 +79,9 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     }
     if let Some(balance) = &settings.balance {
         builder = builder.balance(balance.parse().map_err(invalid)?);
+    }
+    if let Some(timeout) = settings.outage_timeout {
+        builder = builder.outage_timeout(to_duration(timeout)?);
     }
     if let Some(after) = settings.hedge {
         builder = builder.hedge(to_duration(after)?);

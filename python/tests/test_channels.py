@@ -89,6 +89,14 @@ def test_a_method_without_side_effects_is_hedged() -> None:
         ProbeClient([one.address, other.address], timeout=PATIENCE, hedge=0.01).echo(Note())
 
 
+def test_a_missing_server_is_no_outage() -> None:
+    address = listen_address("unix")
+    with pytest.raises(ucrpc.Unavailable):
+        ProbeClient(address, timeout=PATIENCE, outage_timeout=600).echo(Note())
+    with pytest.raises(ValueError):
+        ucrpc.Channel(address, outage_timeout=float("nan"))
+
+
 def test_without_a_server_a_call_fails_or_waits() -> None:
     address = listen_address("unix")
     with pytest.raises(ConnectionError) as failed:

@@ -41,6 +41,10 @@ class ChannelOptions(TypedDict, total=False):
 
     `wait_for_ready`: Calls wait until their deadline while the server cannot be reached. By default they fail at once.
 
+    `outage_timeout`: Calls wait for so many seconds while the server's host cannot be reached, within their own timeout
+      and at most 600. Allow twice the longest outage. By default, calls fail after about 3 s, and streams alone wait
+      for 30 s. `docs/limits.md` has the rules.
+
     `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass
       2 GiB. A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails
       with `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for
@@ -56,6 +60,7 @@ class ChannelOptions(TypedDict, total=False):
     retry: Literal["not_started", "retryable"]
     hedge: float | None
     wait_for_ready: bool
+    outage_timeout: float | None
     max_message: int
 
 
@@ -71,6 +76,7 @@ class ChannelSettings:
     hedge: float | None = None
     wait_for_ready: bool = False
     max_message: int = MAX_MESSAGE
+    outage_timeout: float | None = None
 
 
 class StreamOptions(TypedDict, total=False):

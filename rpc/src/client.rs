@@ -14,6 +14,7 @@ mod inner;
 pub(crate) mod interceptor;
 mod mailbox;
 pub(crate) mod open_stream;
+mod outage;
 mod plain;
 mod reader;
 mod receive_buffers;

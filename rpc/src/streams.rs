@@ -9,6 +9,7 @@ mod core;
 mod flow;
 mod framer;
 mod host;
+mod outage;
 mod outbox;
 mod packs;
 mod parts;

@@ -35,6 +35,7 @@ mod head;
 mod header;
 mod limits;
 mod meta;
+pub(crate) mod outage;
 pub(crate) mod pack;
 mod pb;
 pub(crate) mod plain;

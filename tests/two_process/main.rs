@@ -26,6 +26,7 @@ mod leftovers;
 mod needs;
 mod negotiation;
 mod netns;
+mod outage;
 mod peer;
 mod process;
 mod rails;
@@ -84,6 +85,7 @@ fn main() -> ExitCode {
         trials.extend(leftovers::trials());
         trials.extend(halfway::trials());
         trials.extend(cut::trials());
+        trials.push(needs::netns("outage", outage::run));
         trials.extend(hostile::trials());
         trials.extend(connect::trials());
         trials.extend(hosts::trials());

@@ -5,6 +5,7 @@
 
 use std::{
     net::IpAddr,
+    os::fd::AsFd,
     process::{Command, Output},
     sync::atomic::{AtomicU32, Ordering},
 };
@@ -38,6 +39,16 @@ fn remove(name: &str) {
     // It does not matter if the namespace no longer exists.
     let _ = try_ip(&format!("netns del {name}"));
     let _ = std::fs::remove_dir_all(format!("/etc/netns/{name}"));
+}
+
+/// Runs `make` in a namespace. Its sockets stay there, whichever thread uses them.
+pub(crate) fn within<T: Send>(namespace: &str, make: impl FnOnce() -> T + Send) -> T {
+    let file = std::fs::File::open(format!("/run/netns/{namespace}")).expect("a namespace");
+    let enter = || {
+        rustix::thread::move_into_link_name_space(file.as_fd(), None).expect("this test needs root");
+        make()
+    };
+    std::thread::scope(|scope| scope.spawn(enter).join().expect("no panic"))
 }
 
 /// Two hosts in namespaces of their own, with two networks between them: `eth0`, and `eth1`, which only UCX uses.

@@ -166,18 +166,20 @@ pub struct ConnectionConfig {
     /// Unless it is set, servers and channels to a single address stop pinging on a connection that has had no call or stream for
     /// some seconds, until the next one begins.
     ///
+    /// Unless it is set, their streams also wait for up to 30 s for a host that cannot be reached.
+    ///
     /// The clusters' connections and those with an open stream keep pinging. On a network, a server's process also
     /// keeps its heartbeat on 64 idle connections, and pings the others every 45 s. On those, the client's next calls
     /// wait for the answer to a ping, and take a new connection if none arrives within 1.7 s.
     pub keepalive: Option<Keepalive>,
     /// With a value, a peer stays connected beyond the keepalive's deadline if it is only paused or busy: its host answers,
     /// and its process does not. It is given up if frames wait for it in this side's memory for so long. A lost host and a
-    /// cut UCX path still end the connection at the deadline. It has no effect on `ucx+cm://`, and on protocols without a
+    /// cut UCX path still end the connection at the deadline, unless a channel waits through outages. It has no effect on `ucx+cm://`, and on protocols without a
     /// heartbeat, which always wait for a paused peer.
     ///
     /// Default: none. Channels and servers use 10 minutes instead, unless [`keepalive`](Self::keepalive) was set.
     ///
-    /// A host that is lost during a pause must miss two of TCP's probes, which takes 3 s. If its socket is full, the probes back off,
+    /// A host that is lost during a pause must miss TCP's probes for 3 s. If its socket is full, the probes back off,
     /// and it takes up to three times as long as the pause has lasted, but at most about 4 minutes.
     ///
     /// UCX's transport `ud` has its own timeout of 30 s. On `ucx://`, the connection to a paused peer can also end
@@ -235,6 +237,8 @@ pub struct ConnectionConfig {
     pub(crate) channel_timeout: Option<Duration>,
     /// The connection may rest, and a shutdown need not wait for its silent peer: see `driver/conn/idle.rs`.
     pub(crate) adapts_to_idleness: bool,
+    /// The kernel's keepalive allows at least this, and a byte stream over UCX waits so long if its peer does.
+    pub(crate) outage_timeout: Duration,
     /// The fields whose setters were called, even with the default.
     pub(crate) by_setter: Chosen,
 }
@@ -266,6 +270,23 @@ impl ConnectionConfig {
             self.paused_connect_timeout = Some(pause);
         }
         self
+    }
+
+    /// Keeps the other timeouts from ending a connection that waits through an outage of this length.
+    pub(crate) fn for_outages(mut self, timeout: Duration) -> Self {
+        self.outage_timeout = timeout;
+        if !self.chosen().frame_timeout {
+            self.frame_timeout = self.frame_timeout.max(timeout);
+        }
+        self
+    }
+
+    pub(crate) fn has_own_keepalive(&self) -> bool {
+        self.chosen().keepalive
+    }
+
+    pub(crate) fn waits_as_socket(&self) -> bool {
+        self.byte_stream && !self.outage_timeout.is_zero()
     }
 
     /// What the program has set. The fields are public, so it may also have assigned them, which shows only in another value than
@@ -323,6 +344,7 @@ impl Default for ConnectionConfig {
             retry: None,
             channel_timeout: None,
             adapts_to_idleness: false,
+            outage_timeout: Duration::ZERO,
             paused_connect_timeout: None,
             by_setter: Chosen::default(),
         }

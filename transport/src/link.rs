@@ -5,6 +5,7 @@ pub(crate) mod core;
 pub(crate) mod curve;
 pub(crate) mod io;
 mod pause;
+mod probes;
 mod proofs;
 pub(crate) mod receive;
 pub(crate) mod shm;

@@ -6,7 +6,7 @@
 pub mod batch;
 
 pub(crate) use ucrpc_proto::__private::{
-    allowance, connection, direct, free, inline, pause, pinning, places, rails, shares, silence, unfinished,
+    allowance, connection, direct, free, inline, outage, pause, pinning, places, rails, shares, silence, unfinished,
 };
 
 pub mod auth {

@@ -8,6 +8,7 @@ pub(crate) mod inbox;
 pub(crate) mod info;
 pub(crate) mod listener;
 pub(crate) mod load;
+pub(crate) mod outage;
 pub(crate) mod panics;
 pub(crate) mod pieces;
 pub(crate) mod placed;

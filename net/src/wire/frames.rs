@@ -17,7 +17,7 @@ use tokio::{
     io::{Interest, ReadBuf, Ready},
     task::coop,
 };
-use ucrpc_transport::{__private::os, ByteReader, ByteWriter, Connection, lock::Mutex};
+use ucrpc_transport::{__private::os, __private::outage, ByteReader, ByteWriter, Connection, Keepalive, lock::Mutex};
 
 use super::{fill, scatter};
 
@@ -32,6 +32,8 @@ pub(crate) struct Frames {
     options: OnceLock<Option<Socket>>,
     /// The process's socket for that, if descriptors have run out by then: `as_fd` cannot fail.
     spare: &'static Socket,
+    /// How long both ends have agreed to wait through an outage.
+    patience: Duration,
 }
 
 fn for_options(domain: Domain) -> io::Result<Socket> {
@@ -55,9 +57,23 @@ impl Frames {
             Some(spare) => spare,
             None => for_options(Domain::IPV4).map(|new| SPARE.get_or_init(|| new))?,
         };
+        let patience = outage::patience(&connection.sender());
         let (reader, writer) = connection.into_bytes();
         let (more, full, options) = Default::default();
-        Ok(Box::new(Self { writer: Mutex::new(writer), reader: Mutex::new(reader), more, full, options, spare }))
+        Ok(Box::new(Self {
+            writer: Mutex::new(writer),
+            reader: Mutex::new(reader),
+            more,
+            full,
+            options,
+            spare,
+            patience,
+        }))
+    }
+
+    pub(crate) fn set_keepalive(&self, keepalive: Option<Keepalive>) {
+        let deadline = keepalive.filter(|it| !it.interval.is_zero()).map_or(Duration::MAX, |it| it.deadline);
+        outage::set_patience(self.reader.lock().connection(), deadline.min(self.patience));
     }
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {

@@ -63,6 +63,10 @@ impl Kernel {
     fn unless_lost(&self, result: io::Result<usize>) -> io::Result<usize> {
         match (result, self.lost.get()) {
             (Ok(0) | Err(_), Some(lost)) => Err(lost.clone().into()),
+            // When the keepalive expires, Linux reports the last error of ARP or of a router, if there was one.
+            (Err(error), None) if is_unreachable(&error) && self.watch.lock().is_some() => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, error))
+            }
             (result, _) => result,
         }
     }
@@ -197,6 +201,10 @@ impl Kernel {
         }
         false
     }
+}
+
+fn is_unreachable(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
 }
 
 /// Looks after sockets for as long as they exist. Without any, it sleeps.

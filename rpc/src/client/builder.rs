@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ucrpc_transport::__private::outage;
 use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
@@ -299,6 +300,23 @@ impl ChannelBuilder {
         self
     }
 
+    /// Lets calls and streams wait for so long while the server's host cannot be reached, at most 10 minutes. They then fail with
+    /// `ETIMEDOUT`. By default, calls fail after about 3 s, and a connection to a single address that carries only streams waits for
+    /// 30 s. With zero, nothing waits.
+    ///
+    /// Calls still end at their own [timeout](Self::timeout), so raise that too. TCP doubles the time between its retransmissions, so
+    /// allow twice the longest outage. An RDMA card gives up after about 7 s.
+    ///
+    /// New calls queue behind those that wait, so they keep their order, and no handler runs twice. In return, it takes this long to
+    /// reach a host that has replaced a lost one. A cluster sends new calls to its other servers. If it moves a
+    /// [repeatable](super::Call::repeatable) call that was sent, everything else on that connection fails.
+    ///
+    /// The server needs no setting. One that has set a keepalive or is older than 0.1.5 does not wait, and nor does `ucx+cm://`.
+    pub fn outage_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.outage_timeout = Some(timeout.min(outage::MAX_PATIENCE));
+        self
+    }
+
     /// How long to wait between attempts to connect while a server cannot be reached. Default: 20 ms doubling up to 3
     /// s, half of it random.
     pub fn reconnect(mut self, backoff: Backoff) -> Self {
@@ -385,6 +403,7 @@ impl ChannelBuilder {
         let (mut settings, now) = (self.settings, Instant::now());
         settings.limits = settings.limits.with_room_for(settings.max_message);
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
+        settings.connection = outage::prepare(settings.connection, settings.outage_timeout.unwrap_or_default());
         settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
         let inner = Arc::new(ChannelInner {
             timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),

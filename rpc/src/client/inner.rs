@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::{Connection, ConnectionConfig, lock::Mutex};
+use ucrpc_transport::__private::outage::{self, ClientRules, Role};
+use ucrpc_transport::{Address, Connection, ConnectionConfig, lock::Mutex};
 
 use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
 use super::connection::Conn;
@@ -61,6 +62,7 @@ pub(super) struct Settings {
     /// The clock that timers follow in a test, besides the real one.
     pub(super) paused: Option<Weak<PausedClock>>,
     pub(super) wait_for_ready: bool,
+    pub(super) outage_timeout: Option<Duration>,
     /// The list has only the leader of an election, and calls wait while that changes.
     pub(super) follows_leader: bool,
     /// Any call may turn into a stream, so connections are dialled as for one.
@@ -123,15 +125,34 @@ impl ChannelInner {
             self.counters.clone(),
         );
 
+        let is_native = connection.info().is_some_and(|info| info.framing.is_none());
+        if outage::is_possible(&conn.sender) && !matches!(on.endpoint.address, Address::UcxCm(_)) {
+            conn.update_rules(|rules| *rules = self.outage_rules(is_native));
+        }
+
         if let Some(link) = &conn.streams.link {
             // Without the handshake, the server may be anything.
-            if connection.info().is_some_and(|info| info.framing.is_none()) {
+            if is_native {
                 link.announce();
             }
             let conn = Arc::downgrade(&conn);
             link.keep_alive(move || conn.upgrade().is_some_and(|conn| conn.streams.len() + conn.calls().waiting() > 0));
         }
         conn
+    }
+
+    fn outage_rules(&self, is_native: bool) -> ClientRules {
+        let role = match (&self.endpoints, &self.tunnel) {
+            (Some(_), _) => Role::Cluster,
+            (None, Some(_)) => Role::Tunnel,
+            (None, None) => Role::Single,
+        };
+
+        let mut rules = ClientRules::new(role, self.outage_timeout, outage::has_own_keepalive(&self.connection));
+        if is_native {
+            rules.on_hello();
+        }
+        rules
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.

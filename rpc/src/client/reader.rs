@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use ucrpc_transport::__private::allow_rest;
+use ucrpc_transport::__private::outage::ClientRules;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::answers::Answers;
@@ -20,6 +21,7 @@ use crate::alarm::{Alarm, until};
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, allow_passing, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, is_pushed, split_payload};
+use crate::wire::outage::OutageFrame;
 use crate::wire::{Incoming, Layout, Meta, PlainResponse, PlainStreamFrame, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
 
@@ -107,6 +109,7 @@ impl Portable for Reader {
         }
         let calls = self.conn.calls();
         let armed = calls.armed();
+        let (may_wait, has_question) = (calls.outage.is_wanted(), calls.outage.has_question());
         let lanes = [Lane::Main, Lane::Side].map(|lane| calls.queue.has_frames(lane).then_some(lane));
         // Under the table's lock, so that the next attempt to enter ends the rest.
         if calls.waiting() == 0 && self.may_rest() {
@@ -114,6 +117,9 @@ impl Portable for Reader {
         }
         drop(calls);
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
+        if may_wait {
+            self.conn.review_outage(has_question);
+        }
         self.is_paced = self.conn.streams.sides.as_ref().is_some_and(|sides| sides.is_pacing());
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
@@ -255,6 +261,9 @@ impl Conn {
 
     #[inline(always)]
     fn on_stream_frame(&self, meta: &StreamFrameMeta, data: Bytes, len: u64, backpressure: &mut Backpressure) {
+        if let Some(frame) = OutageFrame::of(meta) {
+            self.on_outage_frame(frame);
+        }
         if let Some(end) = self.streams.on_frame(meta, data) {
             self.on_opening_end(end, len);
         }
@@ -384,6 +393,7 @@ impl Conn {
                 // This must happen before the next frame, which may be the stream's first message.
                 let accepted = meta.stream_settings.as_ref().filter(|_| !failed);
                 stream.connect(accepted);
+                self.update_rules(ClientRules::on_stream);
                 let is_dropped = stream.lock().wire.is_closed();
                 if let Some(settings) = accepted.filter(|_| is_dropped) {
                     // Its caller has dropped it just now, perhaps before it knew whom to tell.

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use prost::Message;
+use ucrpc_transport::{Error, ErrorKind};
 
 use super::attempts::Opens;
 use super::call::{Call, RawCall};
@@ -207,7 +208,12 @@ impl Replies {
             end => end.is_none(),
         };
         if is_late {
+            let is_cut_off = stream.table.outage().is_some();
             stream.reset();
+            if is_cut_off {
+                let text = "the server could not be reached until the call's deadline";
+                return Err(Error::new(ErrorKind::TimedOut, text).into());
+            }
             return Err(Status::new(Code::ERPCTIMEDOUT, "the call did not end before its deadline"));
         }
         Ok(())

@@ -9,6 +9,8 @@
 use std::task::Waker;
 use std::time::Instant;
 
+use ucrpc_transport::__private::outage::ClientRules;
+
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
 use super::send_queue::{Lane, SendQueue};
@@ -64,6 +66,7 @@ pub(super) struct CallTable {
     deadlines: Deadlines,
     /// Attempts that were given up before it was known whether the server understands a cancel.
     uncancelled: Vec<i64>,
+    pub(super) outage: ClientRules,
 }
 
 /// An attempt that has entered the table.

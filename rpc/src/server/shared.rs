@@ -65,6 +65,8 @@ pub(crate) struct ServerInner {
     pub(super) tokens: Option<Arc<Tokens>>,
     /// How long closing a connection may take.
     pub(super) linger: Duration,
+    /// The program has set a keepalive, so no connection waits through an outage.
+    pub(super) has_own_keepalive: bool,
     pub(super) max_age: MaxAge,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,

@@ -4,6 +4,7 @@
 //! [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the server's table of tokens.
 
 mod opening;
+mod outage;
 mod paced;
 mod sending;
 

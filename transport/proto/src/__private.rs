@@ -26,6 +26,7 @@ export! {
     liveness
     negotiate
     order
+    outage
     part
     pause
     pinning

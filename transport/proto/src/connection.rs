@@ -14,12 +14,14 @@ use super::{
     credit::{RecvCredit, SendCredit},
     header::{Credit, FrameHeader, Kind},
     lifecycle::{self, Lifecycle},
-    liveness::{Liveness, LivenessAction},
+    liveness::Liveness,
     order::Reorder,
-    pause::{Inquiry, Sign},
+    outage::Outage,
+    pause::Inquiry,
 };
 use crate::{Error, ErrorKind, Keepalive, Result};
 
+mod silent;
 #[cfg(test)]
 mod tests;
 
@@ -94,6 +96,10 @@ pub struct Connection<F> {
     pause_timeout: Option<Duration>,
     /// What has happened since the last PING, if a paused peer may stay.
     inquiry: Option<Inquiry>,
+    /// The keepalive's deadline.
+    deadline: Duration,
+    /// Set while the peer is cut off, and after the connection has ended for that reason.
+    outage: Option<Box<Outage>>,
     /// A [`PROBE`] has not been answered.
     is_probing: bool,
     /// When the peer expects the next sign of life.
@@ -118,6 +124,8 @@ impl<F> Connection<F> {
             liveness: config.keepalive.map(|keepalive| Liveness::new(keepalive, now)),
             pause_timeout: config.pause_timeout,
             inquiry: None,
+            deadline: config.keepalive.map_or(Duration::ZERO, |keepalive| keepalive.deadline),
+            outage: None,
             is_probing: false,
             pong_at: None,
             pinged_at: [None; 2],
@@ -370,70 +378,9 @@ impl<F> Connection<F> {
         self.life.is_mutual().then(|| Error::new(ErrorKind::Closed, "both sides closed the connection"))
     }
 
-    /// Handles deadlines. While this side `is_paused` and reads nothing, the peer's silence means nothing.
-    ///
-    /// # Errors
-    /// The peer has been silent for too long.
-    pub fn on_time(&mut self, now: Instant, is_paused: bool) -> Result<Option<u64>> {
-        self.life.on_timeout(now);
-        if is_paused {
-            self.heard(now);
-        }
-        let is_inquiring = self.inquiry().is_some();
-        let Some(liveness) = self.liveness.as_mut().filter(|_| !is_inquiring) else { return Ok(None) };
-        match liveness.poll(now) {
-            Some(LivenessAction::Ping(id)) => {
-                self.inquiry = self.pause_timeout.map(|timeout| liveness.inquire(timeout, now));
-                Ok(Some(id))
-            }
-            Some(LivenessAction::Dead(silence)) => {
-                let silence = silence.as_millis();
-                let text = format!("no sign of life from the peer for {silence} ms, the deadline of `keepalive`");
-                Err(Error::new(ErrorKind::TimedOut, text))
-            }
-            None => Ok(None),
-        }
-    }
-
-    /// The inquiry about a peer that has been silent since the last PING.
-    fn inquiry(&self) -> Option<&Inquiry> {
-        self.inquiry.as_ref().filter(|_| self.is_asking())
-    }
-
-    /// Returns the time between two looks at a silent peer, if it is time for [`Self::on_look`].
-    pub fn look_due(&self, now: Instant) -> Option<Duration> {
-        self.inquiry().filter(|inquiry| now >= inquiry.next_look()).map(Inquiry::step)
-    }
-
-    /// See [`Inquiry::look`].
-    pub fn on_look(&mut self, now: Instant, sign: Sign, holds_memory: bool) -> Result<()> {
-        self.inquiry.as_mut().map_or(Ok(()), |inquiry| inquiry.look(now, sign, holds_memory))
-    }
-
-    /// Returns true if the last [`PROBE`] was answered. The caller then sends the next one.
-    pub fn begin_probe(&mut self) -> bool {
-        !std::mem::replace(&mut self.is_probing, true)
-    }
-
-    /// Returns true if a PING was sent, and nothing has arrived since.
-    pub fn is_asking(&self) -> bool {
-        self.liveness.as_ref().is_some_and(Liveness::is_asking)
-    }
-
     /// The frames that wait for earlier ones.
     pub fn parked(&self) -> impl Iterator<Item = &F> {
         self.order.parked().flatten()
-    }
-
-    /// Returns true if the peer is silent beyond the keepalive's deadline, and may stay.
-    pub fn is_peer_paused(&self) -> bool {
-        self.inquiry().is_some_and(Inquiry::is_overdue)
-    }
-
-    /// When to call [`Self::on_time`], which may return the number of a PING to send, and [`Self::look_due`].
-    pub fn next_deadline(&self, is_paused: bool) -> Option<Instant> {
-        let alive = self.inquiry().map(Inquiry::next_look).or_else(|| self.liveness.as_ref()?.next_timeout());
-        [alive, self.pong_at.filter(|_| is_paused), self.life.next_timeout()].into_iter().flatten().min()
     }
 
     /// Returns true if the goodbye waits for [`Self::on_all_sent`].

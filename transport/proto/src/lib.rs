@@ -64,6 +64,7 @@ mod lifecycle;
 mod liveness;
 mod negotiate;
 mod order;
+mod outage;
 mod overtime;
 mod part;
 mod pause;

@@ -97,6 +97,11 @@ impl Liveness {
         matches!(self.state, State::Asked { .. })
     }
 
+    /// Goes on waiting for the answer after [`LivenessAction::Dead`]. Do not poll until the peer has been heard.
+    pub(crate) fn keep_asking(&mut self, now: Instant) {
+        self.state = State::Asked { dead_at: now, seen: now };
+    }
+
     /// Begins to find out why the peer is silent. While this side [asks](Self::is_asking), that replaces [`Self::poll`].
     pub(crate) fn inquire(&self, pause_timeout: Duration, now: Instant) -> Inquiry {
         Inquiry::new((self.interval / STALL_SHARE, self.grace), pause_timeout, self.last_heard, now)

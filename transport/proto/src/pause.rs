@@ -6,13 +6,13 @@
 //! | answers | answers | the path of the data is cut |
 //! | answers | is silent, or there is no such socket | the process is paused or busy |
 //!
-//! The first two end the connection at the keepalive's deadline. One answer on the control socket does not prove a cut,
+//! The first two begin an [outage](crate::outage) at the keepalive's deadline. One answer on the control socket does not prove a cut,
 //! because the peer may stop right after it. So only the time between answers counts, and the peer must keep answering
 //! until the deadline is used up.
 
 use std::time::{Duration, Instant};
 
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, outage::Cause};
 
 /// What a look at a silent peer has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,8 @@ impl Inquiry {
 
     /// When to call [`Self::look`].
     pub(crate) fn next_look(&self) -> Instant {
-        self.looked + self.grace.saturating_sub(self.ran + self.unreachable).clamp(self.step / 4, self.step)
+        let left = self.grace.saturating_sub(self.ran + self.unreachable);
+        self.looked + if left.is_zero() { self.step } else { left.clamp(self.step / 4, self.step) }
     }
 
     /// Returns true if the peer has been silent beyond the keepalive's deadline.
@@ -72,8 +73,8 @@ impl Inquiry {
     /// Takes the result of a look. `holds_memory` says whether frames wait in our memory for the peer.
     ///
     /// # Errors
-    /// The peer is given up.
-    pub fn look(&mut self, now: Instant, sign: Sign, holds_memory: bool) -> Result<()> {
+    /// The peer is cut off by this cause. Without one, it has paused for too long.
+    pub fn look(&mut self, now: Instant, sign: Sign, holds_memory: bool) -> Result<(), (Option<Cause>, Error)> {
         // If the look is much too late, this thread was not running, and knows nothing about that time.
         let time = now.saturating_duration_since(self.looked).min(2 * self.step);
         let in_a_row = |so_far: Duration, goes_on: bool| if goes_on { so_far + time } else { Duration::ZERO };
@@ -83,16 +84,16 @@ impl Inquiry {
         self.unreachable = in_a_row(self.unreachable, sign == Sign::Unreachable);
         self.holding = in_a_row(self.holding, holds_memory);
         let is_used_up = self.ran + self.unreachable >= self.grace;
-        let why = match sign {
-            Sign::Unreachable if is_used_up => "its host does not answer",
-            Sign::Runs if is_used_up => "its process runs, but nothing arrives over ucx",
+        let (cause, why) = match sign {
+            Sign::Unreachable if is_used_up => (Some(Cause::Host), "its host does not answer"),
+            Sign::Runs if is_used_up => (Some(Cause::Path), "its process runs, but nothing arrives over ucx"),
             _ if self.is_overdue() && self.holding >= self.pause_timeout => {
-                "it is paused or busy, and has not taken its frames within `ConnectionConfig::pause_timeout`"
+                (None, "it is paused or busy, and has not taken its frames within `ConnectionConfig::pause_timeout`")
             }
             _ => return Ok(()),
         };
         let silence = now.saturating_duration_since(self.last_heard).as_millis();
-        Err(Error::new(ErrorKind::TimedOut, format!("no sign of life from the peer for {silence} ms: {why}")))
+        Err((cause, Error::new(ErrorKind::TimedOut, format!("no sign of life from the peer for {silence} ms: {why}"))))
     }
 }
 

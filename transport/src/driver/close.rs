@@ -31,6 +31,9 @@ impl Conn {
         let core = &mut self.core;
         let (peer, granted) = ((peer.index, peer.generation), native.then(|| granted(&core.config)));
         core.proto.open(Agreed { peer, granted, peer_interval, has_goodbye: link.has_goodbye() }, io.now);
+        if core.is_probed_by_kernel {
+            link.socket().into_iter().for_each(|socket| core.probe_by_kernel(socket));
+        }
         self.state = State::Open(link);
         core.max_small = info.max_message.min(crate::small::FRAME as u64).min(info.max_head.into());
         if matches!(self.state, State::Open(Link::Tcp(_) | Link::Shm(_))) {
@@ -60,6 +63,9 @@ impl Conn {
             }
             return Ok(None);
         };
+        if core.proto.outage().is_some() && core.shared.outage.is_given_up() {
+            link.outage_error(core).map_or(Ok(()), Err)?;
+        }
         receive::make_way(core, io, &mut **link)?;
         if phase == Phase::Closing && core.proto.is_open() {
             // Do this before counting frames for the goodbye. The handle that asks may not have done it yet.
@@ -100,7 +106,7 @@ impl Conn {
         idle::offer_rest(core, io.now);
         core.watch(&mut **link, io.now);
         link.on_time(core, io)?;
-        if let Some(id) = core.proto.on_time(io.now, link.is_paused())? {
+        if let Some(id) = core.proto.on_time(io.now, link.is_paused()) {
             link.ping(core, io, id)?;
         }
         link.look_at_peer(core, io)

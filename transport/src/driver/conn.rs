@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     Error,
+    error::ErrorKindExt,
     link::{Link, core::ConnCore},
     open::Opening,
     ucx::{EndpointId, WorkerId},
@@ -93,8 +94,14 @@ impl Conn {
         Some(self.core.proto.mutual_end().unwrap_or_else(|| link.lost(&self.core)))
     }
 
-    /// Replaces the error of a failed write, if the peer had closed the connection before it received anything.
-    pub(crate) fn explain(&self, error: Error) -> Error {
+    /// Replaces the error of a failed write, if the peer had closed the connection before it received anything. A connection that
+    /// breaks during an outage has the outage's error, because the peer or a card has only given up sooner.
+    pub(crate) fn explain(&mut self, error: Error) -> Error {
+        let link = self.state.link_mut().filter(|_| !error.kind().is_orderly());
+        if let Some(error) = link.and_then(|link| link.outage_error(&mut self.core)) {
+            return error;
+        }
+
         match self.state.link() {
             Some(Link::Tcp(link)) if error.os_error() == Some(libc::EPIPE) && !self.core.is_accepted => {
                 link.unheard(&self.core).unwrap_or(error)

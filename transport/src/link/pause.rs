@@ -1,12 +1,16 @@
-//! Asks the sockets of a silent peer whether it is paused or lost. `proto/pause.rs` judges the answers.
+//! Asks the sockets of a silent peer whether it is paused or cut off. `proto/outage.rs` judges the answers.
 
-use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    time::{Duration, Instant},
+};
 
 use crate::{
-    Result,
-    link::{Link, core::ConnCore, io::Io},
+    Error, Result,
+    link::{Link, core::ConnCore, io::Io, tcp::TcpLink},
     os::TcpInfo,
-    proto::{connection::PROBE, hello::Message, pause::Sign},
+    proto::{connection::PROBE, hello::Message, outage::Cause, pause::Sign},
+    shared::connection::Rest,
     tcp::Stream,
 };
 
@@ -17,13 +21,66 @@ impl Link {
     /// The peer is given up.
     pub(crate) fn look_at_peer(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         let now = io.now;
+        self.notice_return(core);
+        if let Self::Tcp(link) = self {
+            link.ask_kernel(core, now);
+        }
         if let Some(step) = core.proto.look_due(now) {
             let sign = self.sign(core, io, step)?;
             let is_fetching = matches!(self, Self::Ucx(link) if link.fetches > 0);
             core.proto.on_look(now, sign, is_fetching || !core.queue.is_empty() || self.all_sent().is_none())?;
         }
-        core.publish_pause();
+
+        // Nothing was sent on such a connection, and its calls are better off with a new one.
+        let is_unused = matches!(core.shared.rest(), Rest::Unwatched | Rest::Checking);
+        core.proto.endure(if is_unused { Duration::ZERO } else { core.shared.outage.patience() }, now)?;
+        self.publish_silence(core);
         Ok(())
+    }
+
+    /// The error of a peer that is still cut off.
+    #[cold]
+    pub(crate) fn outage_error(&mut self, core: &mut ConnCore) -> Option<Error> {
+        self.notice_return(core);
+        core.proto.outage().map(|outage| outage.error.clone())
+    }
+
+    /// Without a heartbeat, only the kernel knows that an outage is over.
+    fn notice_return(&mut self, core: &mut ConnCore) {
+        let (Self::Tcp(link), Some(outage)) = (self, core.proto.outage()) else { return };
+        if !core.proto.has_heartbeat() && TcpInfo::of(&*link.stream).silence() < outage.since.elapsed() {
+            link.answers.forget();
+            core.proto.on_host_back();
+        }
+    }
+
+    /// The TCP or Unix socket that carries the frames, or stays open beside UCX.
+    pub(crate) fn socket(&self) -> Option<&Stream> {
+        match self {
+            Self::Tcp(link) => Some(&link.stream),
+            Self::Ucx(link) => Some(&link.stream),
+            Self::Shm(_) | Self::Cm(_) => None,
+        }
+    }
+
+    /// Tells the log and the connection's protocol when a pause or an outage begins or ends.
+    fn publish_silence(&self, core: &ConnCore) {
+        let (is_paused, cause) = (core.proto.is_peer_paused(), core.proto.outage().map(|outage| outage.cause));
+        let was_paused = core.shared.is_peer_paused.swap(is_paused, Relaxed);
+        if core.shared.outage.publish(cause) {
+            let is_probed = core.is_probed_by_kernel || !core.proto.has_heartbeat();
+            self.socket().filter(|_| is_probed).into_iter().for_each(|socket| core.probe_by_kernel(socket));
+        } else if was_paused == is_paused {
+            return;
+        }
+
+        let text = match cause {
+            Some(_) => "the peer cannot be reached",
+            None if is_paused => "the peer is paused or busy: the connection waits",
+            None => "the peer is back",
+        };
+        log!(info, peer = core.remote(), connection = ?core.key, "{text}");
+        core.wake_task();
     }
 
     fn sign(&mut self, core: &mut ConnCore, io: &mut Io, step: Duration) -> Result<Sign> {
@@ -42,33 +99,34 @@ impl Link {
     }
 }
 
+impl TcpLink {
+    /// Looks at a peer without heartbeat, if it is time.
+    fn ask_kernel(&mut self, core: &mut ConnCore, now: Instant) {
+        let Some(keepalive) = core.config.keepalive.filter(|_| self.answers.is_due(now)) else { return };
+        match self.answers.judge(core.acknowledgements(&self.stream), keepalive, now) {
+            Ok(true) => core.repeat_probe(&self.stream),
+            Ok(false) => {}
+            Err(error) => core.proto.on_cut_off(Cause::Host, error, now),
+        }
+    }
+}
+
 impl ConnCore {
     fn sign_of_kernel(&mut self, stream: &Stream, step: Duration) -> Sign {
-        if TcpInfo::of(stream).unanswered().is_some_and(|silence| silence >= step) {
+        let acks = self.acknowledgements(stream);
+        if acks.is_probed && self.is_probed_by_kernel {
+            self.repeat_probe(stream);
             return Sign::Unreachable;
         }
+        let is_still_cut_off = self.proto.outage().is_some_and(|outage| acks.silence > outage.since.elapsed() + step);
+        if is_still_cut_off || acks.owed.is_some_and(|silence| silence >= step) {
+            return Sign::Unreachable;
+        }
+
         // More PINGs would only fill the peer's socket. The kernel's probes need no room, and show whether its host stays.
         if !std::mem::replace(&mut self.is_probed_by_kernel, true) {
-            self.watch_by_kernel(stream);
+            self.probe_by_kernel(stream);
         }
         Sign::Paused
-    }
-
-    /// Turns on the kernel's keepalive, for a peer that sends no heartbeats.
-    pub(crate) fn watch_by_kernel(&self, stream: &Stream) {
-        let Some(keepalive) = self.config.keepalive else { return };
-        if let Err(error) = stream.set_keepalive(&keepalive) {
-            log!(warn, %error, "the kernel's keepalive cannot be set");
-        }
-    }
-
-    /// Tells the log and the connection's protocol when a pause begins or ends.
-    fn publish_pause(&self) {
-        let is_paused = self.proto.is_peer_paused();
-        if self.shared.is_peer_paused.swap(is_paused, Relaxed) != is_paused {
-            let text = if is_paused { "the peer is paused or busy: the connection waits" } else { "the peer is back" };
-            log!(info, peer = self.remote(), connection = ?self.key, "{text}");
-            self.wake_task();
-        }
     }
 }

@@ -110,6 +110,8 @@ impl ConnCore {
         let is_unread = before.delivered && now.delivered && before.consumed == now.consumed;
         let stall = if backend.waits_for_pool() {
             Some(Stall::Pool)
+        } else if is_blocked && self.proto.outage().is_some() {
+            Some(Stall::Path)
         } else if is_blocked && self.proto.is_peer_paused() {
             Some(Stall::PeerApplication)
         } else if now.may_be_sending(time) {

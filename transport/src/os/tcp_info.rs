@@ -12,6 +12,7 @@ mod field {
     pub(super) const RTO: usize = 8;
     pub(super) const UNACKED: usize = 24;
     pub(super) const LAST_DATA_SENT: usize = 44;
+    pub(super) const LAST_DATA_RECV: usize = 52;
     pub(super) const LAST_ACK_RECV: usize = 56;
     pub(super) const BYTES_ACKED: usize = 120;
     pub(super) const SEGS_IN: usize = 140;
@@ -64,6 +65,22 @@ impl TcpInfo {
     pub(crate) fn unanswered(&self) -> Option<Duration> {
         let acks = self.acks();
         acks.is_owed().then_some(acks.heard)
+    }
+
+    /// Returns true if the kernel fills the fields that [`Self::is_probed`] and [`Self::silence`] read.
+    pub(crate) fn counts_probes(&self) -> bool {
+        self.u32(field::SEGS_IN) > 0
+    }
+
+    /// Returns true if no data is under way, and a keepalive probe is unanswered.
+    pub(crate) fn is_probed(&self) -> bool {
+        let acks = self.acks();
+        acks.probes > 0 && !acks.has_unacked_data && self.bytes_unsent() == 0
+    }
+
+    /// Neither data nor an acknowledgement has arrived for at least so long.
+    pub(crate) fn silence(&self) -> Duration {
+        self.acks().heard.min(Duration::from_millis(self.u32(field::LAST_DATA_RECV).into()))
     }
 
     fn acks(&self) -> Acks {

@@ -26,6 +26,7 @@ use crate::{
         command::Command,
         dispatcher,
         info::{ConnectionInfo, Stall},
+        outage::OutageState,
         panics,
         pieces::Pieces,
         reads::CardReads,
@@ -126,6 +127,7 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
+    pub(crate) outage: OutageState,
     /// The side connections of a server's connection, for monitoring.
     pub(crate) sides: crate::lock::Mutex<Vec<std::sync::Weak<Self>>>,
     /// Set before a connection opens on which RDMA cards read the bodies.
@@ -192,6 +194,7 @@ impl Shared {
             tell_bytes: AtomicU64::new((config.recv_window_bytes / 8).max(1)),
             counters: ConnectionCounters::default(),
             side_traffic: SideTraffic::default(),
+            outage: OutageState::default(),
             sides: crate::lock::Mutex::default(),
             card_reads: OnceLock::new(),
             max_direct_copy: AtomicU32::new(0),

@@ -264,6 +264,10 @@ impl CallState {
             }
             return false;
         }
+        if unsent.is_none() {
+            // After an outage, the request would run although its caller has long gone on.
+            conn.streams.give_up();
+        }
         if let Some(mut attempt) = self.attempt.take() {
             attempt.return_buffer(&mut self.call.options);
             attempt.ended(Outcome::Failed, self.started.elapsed());

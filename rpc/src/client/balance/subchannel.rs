@@ -9,7 +9,7 @@
 //! | transient failure | idle | the backoff is over, in a cluster that dials only on demand |
 //! | ready | ready | a faster connection has replaced the open one, or cannot be opened |
 //! | ready | connecting | the connection takes no more calls, and somebody asks for one |
-//! | ready | idle | the connection has ended |
+//! | ready | idle | the connection has ended, or waits through an outage for its streams |
 //! | any | shutdown | the channel or its dispatcher is gone, or the list has dropped the server |
 
 mod connect;
@@ -386,6 +386,11 @@ impl Subchannel {
         if !matches!(why.code(), Code::ECLOSE | Code::EEOF) {
             self.note_break(conn);
         }
+        self.forget(conn, why);
+    }
+
+    /// A connection takes no more calls.
+    pub(crate) fn forget(&self, conn: &Arc<Conn>, why: Status) {
         let core = self.lock();
         // A call may have noticed that before, and started another dialler.
         if core.state.has(conn) {

@@ -1,6 +1,7 @@
 //! A connection of a server. Its session reads requests and starts handlers, on whichever thread runs the dispatcher's loop.
 
 mod incoming;
+mod outage;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::{allow_rest, dismiss, end_rest};
+use ucrpc_transport::__private::{allow_rest, dismiss, end_rest, outage::ServerRules};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender};
 
@@ -78,6 +79,8 @@ struct Session {
     arrivals: Arrivals,
     backpressure: Backpressure,
     gate: Gate,
+    /// From the client's first stream or question on.
+    outage: Option<Box<ServerRules>>,
     side_turn: SideTurn,
     state: State,
     /// Bytes decompressed in this turn, counted before and after decompression.
@@ -159,6 +162,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         arrivals: Arrivals::default(),
         backpressure: Backpressure::default(),
         gate: if server.authenticator.is_some() { Gate::NotAsked } else { Gate::Open },
+        outage: None,
         side_turn: SideTurn::Idle,
         state: if is_native { State::Open } else { State::New },
         parked: None,
@@ -207,6 +211,7 @@ impl Portable for Served {
         if session.is_aborted() || (frames.end().is_some() && !session.holds_a_request()) {
             return Poll::Ready(());
         }
+        session.poll_outage(tasks, cx);
         session.poll_end(tasks, cx)
     }
 

@@ -79,6 +79,11 @@ impl CallTasks {
         self.busy.is_empty()
     }
 
+    /// Returns true if a call without a stream is in flight.
+    pub(super) fn has_unary_call(&self) -> bool {
+        self.tasks.iter().any(|(_, task)| matches!(&task.state, State::Busy { to, .. } if to.stream.is_none()))
+    }
+
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
     #[inline(always)]
     pub(super) fn start(

@@ -178,10 +178,11 @@ impl World {
             }
             Event::Timer => {
                 side.timer.take_if(|at| *at <= self.now);
-                if let Some(id) = side.connection.on_time(now, false)? {
+                if let Some(id) = side.connection.on_time(now, false) {
                     let header = side.connection.header(Kind::Ping, 0);
                     self.transmit(me, Event::Header(header, 0, control::encode_ping(id).into()));
                 }
+                self.sides[me].connection.endure(Duration::ZERO, now)?;
             }
             Event::Eof => return Err(side.connection.mutual_end().unwrap_or(Error::new(ErrorKind::Reset, "lost"))),
         }

@@ -27,11 +27,9 @@ use std::{
 };
 
 use crate::{
-    Keepalive,
     link::{Link, core::ConnCore},
     memory::{fork, per_process::PerProcess},
     shared::connection::{Phase, Rest},
-    tcp::Stream,
 };
 
 /// How long no frame must have moved before a rest. Shared memory has returned its idle buffers by then, and a connection that is
@@ -55,9 +53,6 @@ const SLOW_HEARTBEAT_OF_CLIENT: Duration = Duration::from_secs(47);
 
 /// Two intervals of the default keepalive, which is the only one that allows a rest.
 const LAPSE: Duration = Duration::from_millis(1200);
-
-/// The kernel's keepalive during a rest. It also keeps the connection in the tables of firewalls and NATs.
-const RESTING: Keepalive = Keepalive { interval: Duration::from_secs(10), deadline: Duration::from_secs(30) };
 
 /// Each watched connection has a clone.
 static WATCHED: PerProcess<Arc<()>> = PerProcess::new(Arc::default);
@@ -185,6 +180,7 @@ fn is_still(core: &ConnCore, link: &Link) -> bool {
     let is_receiving = needs_timer || link.is_paused() || link.waits_for_pool() || core.untaken().0 > 0;
     let has_news = core.shared.is_peer_paused.load(Relaxed) != core.proto.is_peer_paused() || core.shared.is_stalled();
     core.proto.is_open()
+        && core.proto.outage().is_none()
         && frames_moved(core) == core.idle.frames
         && has_sent_all(core, link)
         && !is_receiving
@@ -192,25 +188,21 @@ fn is_still(core: &ConnCore, link: &Link) -> bool {
 }
 
 fn begin_rest(core: &mut ConnCore, link: &Link) {
-    let socket: &Stream = match link {
+    let Some(socket) = link.socket() else { return };
+    if !core.is_accepted && !core.proto.has_heartbeat() {
         // A client without PINGs could not check its connection before a call, so its kernel goes on probing every second.
-        Link::Tcp(_) if !core.is_accepted && !core.proto.has_heartbeat() => return,
-        Link::Tcp(link) => &link.stream,
-        Link::Ucx(link) => &link.stream,
-        Link::Shm(_) | Link::Cm(_) => return,
-    };
+        return core.watch_by_kernel(socket);
+    }
 
     core.is_probed_by_kernel = false;
-    if let Err(error) = socket.set_keepalive(&RESTING) {
-        log!(warn, %error, "the kernel's keepalive cannot be set");
-    }
+    core.probe_slowly(socket);
 }
 
 fn end_rest(core: &ConnCore, link: &mut Link) {
     match link {
         Link::Tcp(link) if !core.proto.has_heartbeat() => {
             link.answers.forget();
-            core.watch_by_kernel(&link.stream);
+            core.probe_by_kernel(&link.stream);
         }
         // The kernel's slow probes may go on, because it sends none while PINGs pass.
         _ => {}

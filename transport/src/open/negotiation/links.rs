@@ -6,7 +6,7 @@ use crate::{
     error::FallbackReasonExt,
     link::{
         Link,
-        tcp::{TcpLink, answers::Answers},
+        tcp::TcpLink,
         ucx::{self, UcxLink},
     },
     open::{
@@ -16,7 +16,10 @@ use crate::{
         terms::Terms,
     },
     os::TcpInfo,
-    proto::negotiate,
+    proto::{
+        negotiate,
+        outage::{self, Answers},
+    },
     retry::Route,
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
@@ -39,7 +42,7 @@ impl Negotiation {
         }
         let native = framer.is_none();
         if !native {
-            core.watch_by_kernel(&stream);
+            core.probe_by_kernel(&stream);
         }
         let numbering = Numbering::new(terms.map_or(NO_PEER, |t| t.key), terms.map(|t| t.credit));
         let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
@@ -112,6 +115,9 @@ impl Negotiation {
         }
         let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
         link.ready_due = is_ready_due;
+        if cx.core.config.waits_as_socket() && terms.supported_features & outage::FEATURE != 0 && !link.over_memory {
+            cx.core.shared.outage.set_patience(cx.core.config.outage_timeout);
+        }
         let route = Route { is_rdma: has_rdma_lane(&lanes), ..cx.setup.route };
         let info = opened::info(Transport::Ucx(lanes), terms.max_message, terms.max_head);
         Step::open(Link::Ucx(Box::new(link)), ConnectionInfo { peer, local, tls, route, ..info }, Some(terms))

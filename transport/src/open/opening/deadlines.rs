@@ -61,7 +61,7 @@ impl Opening {
     }
 
     /// Postpones the deadline if the peer's host takes what is sent, and its process has yet to answer.
-    fn waits_for_paused_peer(&mut self, core: &ConnCore, io: &Io) -> bool {
+    fn waits_for_paused_peer(&mut self, core: &mut ConnCore, io: &Io) -> bool {
         let Some(timeout) = core.config.paused_connect_timeout else { return false };
         let left = timeout.saturating_sub(io.now.saturating_duration_since(core.last_frame));
         let has_begun = match (&self.state, self.stage()) {
@@ -74,6 +74,7 @@ impl Opening {
         }
 
         self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
+        core.is_probed_by_kernel = true;
         self.recheck_at = Some(io.after(RECHECK));
         self.setup.deadline = io.after(left);
         true
@@ -125,7 +126,11 @@ impl Opening {
         }
         self.setup.is_parked = true;
         self.setup.deadline = io.after(Duration::MAX);
-        self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
+        match self.stream() {
+            Some(stream) if core.config.adapts_to_idleness => core.probe_slowly(stream),
+            Some(stream) => core.watch_by_kernel(stream),
+            None => {}
+        }
         true
     }
 }

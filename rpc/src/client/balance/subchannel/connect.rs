@@ -134,6 +134,7 @@ impl Dialler {
 
     /// Dials until a connection opens.
     async fn connect(&self, mut dial: Dial) -> Option<Opened> {
+        let began = Instant::now();
         let mut failures = 0;
         loop {
             let cause = match self.open(dial).await {
@@ -144,7 +145,9 @@ impl Dialler {
                 self.lock()?.retry.note_refusal();
             }
             failures += 1;
-            self.subchannel.enter(self.lock()?, State::TransientFailure { cause: cause.clone(), retried: None });
+            if !self.is_outage(&cause, began) {
+                self.subchannel.enter(self.lock()?, State::TransientFailure { cause: cause.clone(), retried: None });
+            }
             self.pause(self.backoff(failures)?).await?;
             if self.subchannel.is_sparing() {
                 self.subchannel.enter(self.lock()?, State::Idle(Some(cause)));
@@ -155,6 +158,13 @@ impl Dialler {
             }
             dial = self.dial(&self.subchannel.endpoint.address, true)?;
         }
+    }
+
+    /// Returns true if calls go on waiting after this failure to connect. A cluster has other servers for them.
+    fn is_outage(&self, cause: &Status, began: Instant) -> bool {
+        let timeout = self.inner.upgrade().and_then(|inner| inner.outage_timeout);
+        let is_unreachable = matches!(cause.code(), Code::ETIMEDOUT | Code::EHOSTUNREACH | Code::ENETUNREACH);
+        is_unreachable && self.subchannel.membership.is_none() && timeout.is_some_and(|time| began.elapsed() < time)
     }
 
     /// Lets calls use a connection. If it is not the fastest possible, this dials until a faster one opens.

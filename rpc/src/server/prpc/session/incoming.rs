@@ -24,6 +24,7 @@ use crate::server::unpack;
 use crate::shard::LocalArc;
 use crate::side::{LARGE, LARGE_IN_STREAM, allow_passing, is_control};
 use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
+use crate::wire::outage::OutageFrame;
 use crate::wire::{
     Incoming, Layout, MESSAGE_AS_BODY, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError,
 };
@@ -89,6 +90,9 @@ impl Session {
         if data.len() as u64 >= LARGE_IN_STREAM {
             self.sides(replies).inspect(|sides| sides.note_large(data.len() as u64));
         }
+        if let Some(OutageFrame::Terms(terms)) = OutageFrame::of(meta) {
+            self.on_terms(terms, replies);
+        }
         // A server makes no calls, so no stream brings it a response.
         if let Some(OpeningEnd::Dropped(..)) = replies.streams.on_frame(meta, data) {
             replies.streams.disown(meta);
@@ -114,6 +118,9 @@ impl Session {
             if layout.frame_len() >= LARGE {
                 sides.note_large(layout.frame_len());
             }
+        }
+        if meta.stream_settings.is_some() && self.outage.is_none() {
+            self.offer_to_wait(replies);
         }
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
         let (server, to) = (&self.server, ReplyTo { deadline, ..reply_to(&meta, replies) });

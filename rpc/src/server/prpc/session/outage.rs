@@ -1,0 +1,63 @@
+//! Follows the rules for a client that is cut off, which `ucrpc-proto` has in `outage/rules.rs`.
+
+use std::task::Context;
+
+use ucrpc_transport::__private::outage::{Load, MAX_PATIENCE, Terms, Verdict, is_possible, set_patience};
+use ucrpc_transport::SendError;
+
+use super::Session;
+use crate::call::shutdown::ServerPhase;
+use crate::server::prpc::replies::Replies;
+use crate::server::prpc::tasks::CallTasks;
+use crate::wire::outage::OutageFrame;
+
+impl Session {
+    fn may_wait(&self, replies: &Replies) -> bool {
+        replies.is_ucrpc && !self.server.has_own_keepalive && is_possible(&self.sender)
+    }
+
+    /// The client's first stream is about to open.
+    #[cold]
+    pub(super) fn offer_to_wait(&mut self, replies: &Replies) {
+        if self.may_wait(replies) {
+            self.outage = Some(Box::default());
+            // If there is no room, the answer to the client's question says the same.
+            _ = self.sender.try_send(OutageFrame::Offer(MAX_PATIENCE).to_frame());
+        }
+    }
+
+    /// The client asks this side to wait through outages.
+    #[cold]
+    pub(super) fn on_terms(&mut self, terms: Terms, replies: &Replies) {
+        if !self.may_wait(replies) {
+            return;
+        }
+
+        let rules = self.outage.get_or_insert_default();
+        rules.on_question(terms);
+        set_patience(&self.sender, rules.patience());
+        replies.streams.wake_task();
+    }
+
+    /// Answers that question, and acts during an outage.
+    pub(super) fn poll_outage(&mut self, tasks: &CallTasks, cx: &mut Context<'_>) {
+        // Requests may lie unread then. After the outage, they would run behind the calls of the client's next connection.
+        let is_held_up = self.holds_a_request() || self.backpressure.is_on() || !tasks.replies.is_flushed();
+        let Some(rules) = &mut self.outage else { return };
+        let streams = &tasks.replies.streams;
+        while let Some(terms) = rules.answer() {
+            match self.sender.try_send(OutageFrame::Terms(terms).to_frame()) {
+                Err(SendError::Full(_)) if self.sender.poll_ready(cx).is_pending() => break,
+                Err(SendError::Full(_)) => {}
+                _ => rules.on_answered(),
+            }
+        }
+
+        if streams.outage().is_some() {
+            let load = Load { has_calls: is_held_up || tasks.has_unary_call(), has_streams: streams.len() > 0 };
+            if rules.verdict(load, self.server.life.phase() != ServerPhase::Running) == Verdict::GiveUp {
+                streams.give_up();
+            }
+        }
+    }
+}

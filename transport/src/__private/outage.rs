@@ -1,0 +1,49 @@
+//! Lets a protocol decide whether its connection waits for a peer that is cut off.
+
+use std::time::Duration;
+
+pub use crate::proto::outage::{Cause, ClientRules, Load, MAX_PATIENCE, PATIENCE, Role, ServerRules, Terms, Verdict};
+use crate::{ConnectionConfig, Sender, Transport};
+
+/// Keeps the other timeouts from ending a connection during an outage of this length. A byte stream over UCX then waits by itself, if
+/// its peer does too.
+pub fn prepare(config: ConnectionConfig, timeout: Duration) -> ConnectionConfig {
+    config.for_outages(timeout.min(MAX_PATIENCE))
+}
+
+/// Returns true if the program has set the keepalive of a channel or a server.
+pub fn has_own_keepalive(config: &ConnectionConfig) -> bool {
+    config.has_own_keepalive()
+}
+
+/// Returns true if a network may lie between the two ends.
+pub fn is_possible(sender: &Sender) -> bool {
+    match sender.transport() {
+        Some(Transport::Tcp) => true,
+        Some(Transport::Ucx(lanes)) => !crate::ucx::over_memory(lanes),
+        _ => false,
+    }
+}
+
+/// How long the peer may be cut off. With zero, the connection ends at the keepalive's deadline.
+pub fn patience(sender: &Sender) -> Duration {
+    sender.shared().outage.patience()
+}
+
+/// Sets [`patience`].
+pub fn set_patience(sender: &Sender, patience: Duration) {
+    sender.shared().outage.set_patience(patience);
+}
+
+/// What is silent, if the peer is cut off. A change wakes the protocol's task.
+#[inline]
+pub fn cause(sender: &Sender) -> Option<Cause> {
+    if sender.is_peer_paused() { sender.shared().outage.cause() } else { None }
+}
+
+/// Ends the connection with the keepalive's error, if its peer is still cut off.
+pub fn give_up(sender: &Sender) {
+    if sender.shared().outage.give_up() {
+        sender.shared().announce();
+    }
+}
