@@ -236,7 +236,12 @@ fn a_client_gets_one_token_at_a_time_and_four_side_connections() {
     is_silent(&mut main);
     assert_eq!(bed.server.stats().side_connections, 4);
     drop(main);
-    sides.iter_mut().for_each(|side| assert!(side.blocking_recv().is_err()));
+    for side in &mut sides {
+        // The server sends these after half a second.
+        while let Ok(frame) = side.blocking_recv() {
+            assert_eq!(frame.head, Control::of(ALIVE).frame());
+        }
+    }
     eventually("they are gone", || bed.server.stats().side_connections == 0);
 }
 
