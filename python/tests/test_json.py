@@ -101,8 +101,34 @@ def test_into_names_nested_and_tied_arrays_by_their_paths(channel: Any, length: 
     channel.bind(tied, into=into)(x)
     assert all((it == x).all() for it in into.values())
 
-    with pytest.raises(ValueError, match="into names the array"):
+    with pytest.raises(ValueError, match=r"into names the array .* several at that path"):
         channel.bind(identity, into={"a.b.c": x})({"a": {"b.c": x + 1}, "a.b": {"c": x + 2}})
+
+
+@pytest.mark.parametrize(
+    ("keys", "example"),
+    [
+        (["_orig_mod.a.bias", "_orig_mod.b.weight", "_orig_mod.a.weight"], "state._orig_mod.a.weight"),
+        (["b.weight", "a.base_layer.bias", "a.base_layer.weight"], "state.a.base_layer.weight"),
+        (["b.weight", "c"], "state.c"),
+        (["b.weight"], "state.b.weight"),
+        (["c" * 100_000], "state." + "c" * 194),
+    ],
+    ids=["compiled", "lora", "renamed", "absent", "long"],
+)
+def test_the_error_for_a_missing_path_shows_a_similar_one(keys: list[str], example: str, size: None) -> None:
+    own = {"a.weight": np.zeros(2), "b.weight": np.zeros(2)}
+    loading = ucrpc.Service("test.Paths", typed=True)
+
+    @loading.method(into=lambda: {"state": own})
+    def load(state: dict[str, NDArray[Any]]) -> None:
+        pass
+
+    with ucrpc.Server("tcp://127.0.0.1:0", loading) as server, pytest.raises(ucrpc.InvalidArgument) as caught:
+        ucrpc.Channel(server.address, timeout=PATIENCE).bind(load)({key: np.ones(2) for key in keys})
+    assert f"'state.a.weight', but the request has none at that path: it has, for example, {example!r}" in str(
+        caught.value
+    )
 
 
 def test_bound_functions_have_the_types_of_their_originals(channel: ucrpc.Channel, address: str) -> None:

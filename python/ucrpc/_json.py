@@ -3,7 +3,7 @@
 import collections
 import json
 import math
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from typing import Any
 
 import msgspec
@@ -100,13 +100,35 @@ def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
     found = collections.defaultdict(set)
     while pending:
         prefix, value = pending.pop()
-        members = value.items() if isinstance(value, dict) else enumerate(value if isinstance(value, list) else ())
-        for key, member in members:
+        for key, member in _members(value):
             if key in (_ARRAY, _BYTES) and isinstance(member, str):
                 found[prefix[:-1]].add(member)
             elif (path := f"{prefix}{key}") in paths or f"{path}." in prefixes:
                 pending.append((f"{path}.", member))
     return {path: names.pop() for path, names in found.items() if path in paths and len(names) == 1}
+
+
+def paths_in(message: bytes, max_length: int) -> Iterator[str]:
+    """The paths of a message's arrays in their order, each cut to so many characters."""
+    try:
+        pending = [("", _members(parse(message)))]
+    except Malformed:
+        return
+
+    while pending:
+        prefix, members = pending[-1]
+        for key, member in members:
+            if key in (_ARRAY, _BYTES) and isinstance(member, str):
+                yield prefix[:-1]
+            elif isinstance(member, dict | list):
+                pending.append((f"{prefix}{key}."[: max_length + 1], _members(member)))
+                break
+        else:
+            pending.pop()
+
+
+def _members(value: Any) -> Iterator[tuple[Any, Any]]:
+    return iter(value.items()) if isinstance(value, dict) else enumerate(value if isinstance(value, list) else ())
 
 
 def to_item(message: bytes, found: dict[str, Array]) -> bytes | list[Array | bytes]:

@@ -1,5 +1,6 @@
 """The arrays of `into`, and how they match those of a message."""
 
+import itertools
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -7,6 +8,10 @@ from . import _arrays, _dtypes, _json
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._layout import Form
+
+# The peer chooses the paths among which an error finds its example, so their number and length have limits.
+_MAX_EXAMPLES = 10_000
+_MAX_EXAMPLE_LENGTH = 200
 
 
 def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -43,15 +48,25 @@ def match(into: dict[str, Array], sources: Mapping[str, Array | Form], message: 
     for path, target in into.items():
         source = sources.get(names[path])
         if source is None:
-            raise ValueError(f"into names the array {path!r}, but the {what} has {_others(sources)}")
+            others = _others(path, into, sources, message)
+            raise ValueError(f"into names the array {path!r}, but the {what} has {others}")
         if target.shape != source.shape or _dtypes.name_of(target.dtype) != _dtypes.name_of(source.dtype):
             raise ValueError(f"into[{path!r}] is {_form(target)}, but the {what} has {_form(source)}")
     return names
 
 
-def _others(sources: Mapping[str, object]) -> str:
-    """The names that nested arrays have on the wire would tell the reader nothing."""
-    return "none at that path" if any(name.startswith("$") for name in sources) else f"only {list(sources)!r:.1000}"
+def _others(missing: str, into: Mapping[str, object], sources: Mapping[str, object], message: bytes) -> str:
+    if not any(name.startswith("$") for name in sources):
+        return f"only {list(sources)!r:.1000}"
+
+    # The names that nested arrays have on the wire would tell the reader nothing. A similar path that `into` lacks
+    # shows what a wrapper such as torch.compile has added.
+    keys = set(missing.split("."))
+    paths = itertools.islice(_json.paths_in(message, _MAX_EXAMPLE_LENGTH), _MAX_EXAMPLES)
+    example = max(paths, key=lambda it: (it not in into, len(keys.intersection(it.split(".")))), default=None)
+    if example == missing:
+        return "several at that path"
+    return f"none at that path: it has, for example, {example!r}" if example else "none at that path"
 
 
 def _form(array: Array | Form) -> str:
