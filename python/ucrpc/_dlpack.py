@@ -1,5 +1,7 @@
 """Tensors of other libraries as arrays, and arrays for them, also for types that NumPy's own DLPack lacks."""
 
+import functools
+import sys
 import types
 from typing import Any, Protocol
 
@@ -41,9 +43,21 @@ def check_storage(tensor: Any, address: int, itemsize: int) -> None:
         )
 
 
+@functools.cache
+def _float8_names(torch: Any) -> dict[Any, str]:
+    """torch's 8-bit floats. The DLPack of its older versions lacks them, so they pass through it as `uint8`."""
+    return {getattr(torch, it): it for it in _dtypes.EXTENDED if it.startswith("float8") and hasattr(torch, it)}
+
+
 def to_array(tensor: Any) -> Array:
     """An array that shares the tensor's memory."""
+    torch: Any = sys.modules.get("torch")
+    is_of_torch = isinstance(tensor, getattr(torch, "Tensor", ()))
+    float8 = _float8_names(torch).get(tensor.dtype) if is_of_torch else None
     try:
+        # The view would hide that a tensor requires a gradient, for which the export refuses it.
+        if float8 and not tensor.requires_grad:
+            tensor = tensor.view(torch.uint8)
         capsule = _export(tensor)
     except (BufferError, RuntimeError, ValueError) as error:
         raise TypeError(f"the tensor cannot travel: {error}") from None
@@ -52,7 +66,7 @@ def to_array(tensor: Any) -> Array:
         raise TypeError(
             f"tensors of dtype {getattr(tensor, 'dtype', kind)} cannot travel: send a view of them as uint8"
         )
-    dtype = _dtypes.by_name(_NAMES[kind])
+    dtype = _dtypes.by_name(float8 or _NAMES[kind])
     if 0 in shape:
         return np.empty(shape, dtype)
     check_storage(tensor, address, dtype.itemsize)
@@ -65,6 +79,16 @@ def to_array(tensor: Any) -> Array:
     }
     # The array refers to this object, whose capsule keeps the memory alive.
     return np.asarray(types.SimpleNamespace(__array_interface__=interface, capsule=capsule)).view(dtype)
+
+
+def to_torch(array: Array) -> Any:
+    """A tensor that shares the array's memory, unless that has negative strides, at which torch ends the process."""
+    torch = sys.modules["torch"]
+    if min(array.strides, default=0) < 0:
+        array = array.copy()
+    if array.itemsize == 1 and (name := _dtypes.name_of(array.dtype)) in _float8_names(torch).values():
+        return torch.from_dlpack(array.view(np.uint8)).view(getattr(torch, name))
+    return torch.from_dlpack(array.view(ExtendedArray))
 
 
 class ExtendedArray(np.ndarray[Any, Any]):

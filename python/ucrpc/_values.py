@@ -187,9 +187,7 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
         return plain
 
     if is_tensor(kind):
-        # An array of `into` may have negative strides, at which torch ends the process.
-        plain = plain.copy() if min(plain.strides, default=0) < 0 else plain
-        return sys.modules["torch"].from_dlpack(plain.view(_dlpack.ExtendedArray))
+        return _dlpack.to_torch(plain)
     if (scalar := scalar_type(hint)) and not issubclass(plain.dtype.type, scalar):
         raise TypeError(f"Expected an array of `{scalar.__name__}`, got one of `{plain.dtype}`")
     return plain
