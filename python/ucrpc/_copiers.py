@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Generator
 from typing import Any, Generic, TypeVar
 
-from . import _native
+from . import _device, _exit, _native
 from ._cursor import Span, as_bytes
 from ._device import torch
 from ._steps import Steps
@@ -14,7 +14,7 @@ from ._threads import new_lock, start_thread
 
 T = TypeVar("T")
 
-# Threads of the process that copy, and threads for each device that wait for it. Further jobs are queued.
+# Threads of the process that copy, and threads for each device that wait for its streams. Further jobs are queued.
 _MAX_COPYING = 4
 _MAX_WAITING = 64
 
@@ -34,7 +34,7 @@ class Copier:
     def use(self, device: Any) -> Any:
         if device not in self._streams:
             _enter(device)
-            self._streams[device] = torch().Stream(device)
+            self._streams[device] = _device.new_stream(device)
         torch().accelerator.set_stream(self._streams[device])
         return self._streams[device]
 
@@ -131,16 +131,52 @@ class _Threads:
     def _serve(self, copier: Copier) -> None:
         while True:
             job = self._jobs.get()
-            job._run(copier)
+            with _exit.delayed():
+                job._run(copier)
             with self._lock:
                 self._unfinished -= 1
             job._ending.finish()
             del job
 
 
+class Waiters:
+    """The threads that wait for the program's kernels on one device, which must delay no copy and no other device."""
+
+    def __init__(self, device: Any):
+        self._device = device
+        self._for_streams = _Threads(_MAX_WAITING)
+        # On CUDA, a wait for the whole device keeps a core busy, and goes on after its call has timed out.
+        self._for_device = _Threads(1)
+        # These number the waits for the whole device.
+        self._last_begun = 0
+        self._last_ended = 0
+
+    def for_stream(self, stream: Any) -> Job[None]:
+        """Leaves out work that is queued later, such as a collective that the peer joins after this call."""
+        end = _device.record_event(stream)
+
+        def wait(copier: Copier) -> None:
+            _enter(self._device)
+            end.synchronize()
+
+        return self._for_streams.submit(wait)
+
+    def for_device(self) -> Job[None]:
+        """One wait serves all jobs that were queued before it began, because a busy device makes each wait long."""
+        needed = self._last_begun + 1
+
+        def wait(copier: Copier) -> None:
+            if self._last_ended < needed:
+                _enter(self._device)
+                self._last_begun += 1
+                torch().accelerator.synchronize()
+                self._last_ended = self._last_begun
+
+        return self._for_device.submit(wait)
+
+
 _copying = _Threads()
-# By device. A wait for the program's kernels may be long, and must delay neither copies nor other devices.
-_waiting: dict[Any, _Threads] = {}
+_waiting: dict[Any, Waiters] = {}
 # A forked child must not free its parent's pinned memory, because that calls the driver.
 _inherited: list[_Threads] = []
 
@@ -152,19 +188,14 @@ def run(work: Callable[[Copier], T]) -> Steps[T]:
         yield job.end.outlast()
     except BaseException:
         # This blocks only if nobody has awaited the step, as after Ctrl-C or the end of a loop.
-        job.end.outlast().wait()
+        if not _exit.has_begun:
+            job.end.outlast().wait()
         raise
     return job.result()
 
 
-def start_waiting(device: Any, wait: Callable[[], None]) -> Job[None]:
-    """Calls `wait` with this device as the current one."""
-
-    def work(copier: Copier) -> None:
-        _enter(device)
-        wait()
-
-    return _waiting.setdefault(device, _Threads(_MAX_WAITING)).submit(work)
+def waiters(device: Any) -> Waiters:
+    return _waiting.get(device) or _waiting.setdefault(device, Waiters(device))
 
 
 def _after_fork() -> None:

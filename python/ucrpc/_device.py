@@ -7,6 +7,9 @@ from typing import Any
 
 from . import _dlpack, _dtypes, _native
 
+# For each priority, torch hands out the same 32 streams of CUDA in turn. Programs take 0, -1 or the highest, -3.
+_RARE_PRIORITY = -2
+
 in_use = False
 """False until the program passes such a tensor, so that other programs do not search their arrays for one."""
 
@@ -24,6 +27,25 @@ def is_on_device(value: Any) -> bool:
         raise TypeError("a tensor on a GPU needs torch 2.6 or newer: otherwise, send tensor.cpu()")
     accelerator = torch().accelerator.current_accelerator()
     return accelerator is not None and accelerator.type == value.device.type
+
+
+def new_stream(device: Any) -> Any:
+    """A stream on which the program is unlikely to queue its kernels."""
+    if device.type != "cuda":
+        return torch().Stream(device)
+    return torch().Stream(device, priority=_RARE_PRIORITY)
+
+
+def record_event(stream: Any) -> Any:
+    """Marks the end of what the stream has queued. Any thread may call this, whatever its current device."""
+    if stream.device.type != "cuda":
+        return stream.record_event()
+
+    # A wait for the device-neutral event keeps a core busy. Up to torch 2.13, recording that event also makes a context
+    # on the thread's current device, which is GPU 0 on our threads.
+    cuda = torch().cuda
+    same = cuda.Stream(stream_id=stream.stream_id, device_index=stream.device_index, device_type=stream.device_type)
+    return same.record_event(cuda.Event(blocking=True))
 
 
 class OnDevice(_native.DeviceArray):

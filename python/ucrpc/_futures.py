@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
+from . import _exit
 from ._threads import start_thread
 from ._tracebacks import releasing_arrays
 
@@ -57,6 +58,7 @@ def _background_loop() -> asyncio.AbstractEventLoop:
             loop = asyncio.new_event_loop()
             start_thread("ucrpc-futures", loop.run_forever)
             _loops[os.getpid()] = loop
+            _exit.add_loop(loop)
         return loop
 
 

@@ -27,14 +27,13 @@ _LOOK_AGAIN = 0.01
 def wait_for_writers(sources: Iterable[object], check: Check) -> Steps[None]:
     """Waits for what the streams have queued on which the program has passed these tensors."""
     streams = {it.stream for it in _device.among(sources)}
-    # Waiting for a stream itself would include later work, such as a collective that the peer joins after this call.
-    yield from _wait([_copiers.start_waiting(it.device, it.record_event().synchronize) for it in streams], check)
+    yield from _wait([_copiers.waiters(it.device).for_stream(it) for it in streams], check)
 
 
 def wait_for_readers(targets: Iterable[object], check: Check) -> Steps[None]:
     """Waits for the whole devices of these tensors, because nobody knows which streams still use them."""
     devices = {it.tensor.device for it in _device.among(targets)}
-    yield from _wait([_copiers.start_waiting(it, _device.torch().accelerator.synchronize) for it in devices], check)
+    yield from _wait([_copiers.waiters(it).for_device() for it in devices], check)
 
 
 def _wait(jobs: list[_copiers.Job[None]], check: Check) -> Steps[None]:
