@@ -1,10 +1,11 @@
 """The devices of the tests: the host's GPUs if torch has any, and otherwise "sim:0" and "sim:1" of `accelerator.cpp`.
 
-The first import compiles that file.
+The first import compiles that file. The GPUs may also be those of the stand-in in `cudart/`.
 """
 
 import contextlib
 import ctypes
+import functools
 import hashlib
 import os
 import subprocess
@@ -15,7 +16,9 @@ from pathlib import Path
 
 import torch
 
-IS_REAL = torch.cuda.is_available()
+_STAND_IN = Path(torch.__file__).with_name("lib") / "libstandin.so"
+IS_CUDA = _STAND_IN.exists() or torch.cuda.is_available()
+IS_REAL = IS_CUDA and not _STAND_IN.exists()
 # A GPU's clock has between one and two of these in a second.
 _GIGACYCLE = 1 << 30
 
@@ -48,13 +51,19 @@ def _simulate():
     module.device_count = lambda: 2
     module.current_device = torch.accelerator.current_device_index
     torch._register_device_module("sim", module)
-    torch.set_num_threads(1)
     return library
 
 
-_library = None if IS_REAL else _simulate()
-FIRST = torch.device("cuda" if IS_REAL else "sim", 0)
+if not IS_REAL:
+    _library = ctypes.CDLL(_STAND_IN) if IS_CUDA else _simulate()
+    torch.set_num_threads(1)
+FIRST = torch.device("cuda" if IS_CUDA else "sim", 0)
 LAST = torch.device(FIRST.type, torch.accelerator.device_count() - 1)
+
+
+def another_stream(device):
+    """A context manager, which the device-neutral stream of torch 2.6 is not."""
+    return torch.cuda.stream(torch.cuda.Stream(device)) if IS_CUDA else torch.Stream(device)
 
 
 def delay():
@@ -63,29 +72,44 @@ def delay():
         torch.cuda._sleep(_GIGACYCLE // 4)
 
 
+def begin_kernel():
+    """Keeps the current stream busy. Returns a function that ends that, even while the interpreter shuts down."""
+    if IS_REAL:
+        torch.cuda._sleep(8 * _GIGACYCLE)
+        return lambda: None
+
+    stream = torch.accelerator.current_stream()
+    handle = ctypes.c_void_p(torch.cuda.current_stream().cuda_stream) if IS_CUDA else stream.stream_id
+    _library.hold_stream(stream.device_index, handle, True)
+    return functools.partial(_library.hold_stream, stream.device_index, handle, False)
+
+
 @contextlib.contextmanager
 def long_kernel():
     """Keeps the current stream busy during the block. It fails if the block has waited for that stream."""
-    stream = torch.accelerator.current_stream()
-
-    def hold(is_held):
-        if not IS_REAL:
-            _library.hold_stream(stream.device_index, stream.stream_id, is_held)
-        elif is_held:
-            torch.cuda._sleep(8 * _GIGACYCLE)
-
-    hold(True)
-    end = stream.record_event()
-    rescue = threading.Timer(30, hold, [False])
+    end_kernel = begin_kernel()
+    end = torch.accelerator.current_stream().record_event()
+    rescue = threading.Timer(30, end_kernel)
     rescue.start()
     try:
         yield
         assert not end.query(), "something has waited for the kernel"
     finally:
         rescue.cancel()
-        hold(False)
+        end_kernel()
+
+
+class _Counts(ctypes.Structure):
+    _fields_ = [(it, ctypes.c_long) for it in ("contexts", "device_waits", "waiting", "spinning", "pageable_bytes")]
+
+
+def cuda_counts():
+    """A live view of the stand-in's counters, which `cudart/runtime.h` describes."""
+    return _Counts.in_dll(_library, "cuda_counts")
 
 
 def pageable_bytes():
     """What the driver has copied with a processor. `None` for a real one, which does not tell."""
-    return None if IS_REAL else _library.count_pageable_bytes()
+    if IS_REAL:
+        return None
+    return cuda_counts().pageable_bytes if IS_CUDA else _library.count_pageable_bytes()

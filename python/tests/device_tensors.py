@@ -17,13 +17,13 @@ import pydantic
 import pytest
 import test_ownership
 import torch
-from accelerator import FIRST, LAST, delay, long_kernel
+from accelerator import FIRST, LAST, another_stream, delay, long_kernel
 from support import HERE, PATIENCE, listen_address, run, start_script, until
 from test_cancellation import eventually
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _copiers, _native, _pieces, _pinned
+from ucrpc import _copiers, _dtypes, _native, _pieces, _pinned
 
 State = dict[str, torch.Tensor]
 N = 200_000
@@ -165,7 +165,7 @@ def zoo():
     }
     state |= {"host": torch.randn(299, 199).T, "turned": torch.randn(300, 500).to(FIRST).T}
     state |= {"gaps": torch.randn(N).to(FIRST)[1::3], "one": torch.randn(9).to(FIRST)[::9]}
-    state["host16"] = torch.randn(N).bfloat16()
+    state |= {"host16": torch.randn(N).bfloat16(), "host8": torch.randn(30, 7).to(torch.float8_e5m2).T}
     return state | {"tied": state["turned"]}
 
 
@@ -188,12 +188,12 @@ def test_all_forms_travel_both_ways(served):
 def test_a_send_sees_what_its_stream_has_queued(served):
     engine, _, remote = served
     tensor = full(1, LAST)
-    with torch.Stream(LAST):
+    with another_stream(LAST):
         remote.load({"w": fill_late(tensor, value := next(fresh))})
     assert holds(engine.seen[0]["w"], value)
 
     # Only the future keeps this tensor, and another thread sends it.
-    with torch.Stream(FIRST):
+    with another_stream(FIRST):
         future = ucrpc.future(remote.load, {"w": fill_late(full(1), value := next(fresh))})
         torch.empty(N, device=FIRST).fill_(4)
     future.result()
@@ -224,12 +224,12 @@ def test_a_receive_waits_for_all_readers_and_is_there_for_all_streams(served):
     own = full(5)
     fetch = channel.bind(remote.weights, into={"w": own})
     for target, call in [(engine.state["w"], lambda: remote.load({"w": torch.full([N], 6.0)})), (own, fetch)]:
-        with torch.Stream(FIRST):
+        with another_stream(FIRST):
             delay()
             earlier = target.clone()
         call()
 
-        with torch.Stream(FIRST):
+        with another_stream(FIRST):
             assert holds(target, 6)
         torch.accelerator.synchronize(FIRST)
         assert holds(earlier, 5)
@@ -283,7 +283,7 @@ def overwriting(tensor):
     @contextlib.contextmanager
     def overwrite(method, cx):
         yield
-        with torch.Stream(FIRST):
+        with another_stream(FIRST):
             tensor.fill_(-1).cpu()
 
     return overwrite
@@ -546,6 +546,37 @@ def test_claims_know_the_bytes_of_tensors():
 
 def test_a_model_takes_little_host_memory_and_over_rdma_no_copy():
     run(sys.executable, HERE / "device_model.py", listen_address(UCX), "8")
+
+
+@pytest.mark.parametrize("way", ["waits", "copies", "endless"])
+def test_a_program_ends_while_its_calls_are_inside_torch(way):
+    service = ucrpc.Service("test.Echo")
+
+    @service.method
+    def echo(x):
+        return x
+
+    with ucrpc.Server(listen_address("tcp"), service) as server:
+        done = run(sys.executable, HERE / "device_exit.py", way, server.address)
+    assert done.stdout.split() == ["sent", "ended"] and "Traceback" not in done.stderr
+    assert way != "endless" or "the exit waits" in done.stderr
+
+
+@pytest.mark.parametrize("name", [it for it in _dtypes.EXTENDED if hasattr(torch, it)])
+def test_small_floats_travel_from_and_to_the_host(name):
+    service = ucrpc.Service("test.Small", typed=True)
+
+    @service.method
+    def each(batch: Batch, scalar: torch.Tensor) -> Iterator[torch.Tensor]:
+        yield from [*batch.rows, scalar]
+
+    whole = torch.rand(12).to(getattr(torch, name))
+    sent = [whole, whole[1::3], whole[:0], whole.to(FIRST), whole.pin_memory(), whole[5]]
+    with ucrpc.Server(listen_address("tcp"), service) as server:
+        got = list(connected(server.address).bind(each)(Batch(rows=sent[:-1], step=1), sent[-1]))
+    assert same(dict(enumerate(sent)), dict(enumerate(got))) and {it.dtype for it in got} == {whole.dtype}
+    with pytest.raises(TypeError, match="detach"):
+        ucrpc.freeze({"x": whole.requires_grad_()})
 
 
 def test_the_program_of_the_manual_runs():

@@ -45,7 +45,9 @@ def placed(state: dict[str, Array]) -> dict[str, Array]:
 
 
 def steps_in(state: dict[str, Array]) -> set[int]:
-    return {int(value) for array in state.values() for value in (array.min(), array.max())}
+    # The stand-in for CUDA has no kernels for reductions.
+    on_host = [it.cpu() if hasattr(it, "cpu") else it for it in state.values()]
+    return {int(value) for array in on_host for value in (array.min(), array.max())}
 
 
 ManualEngine: Any = definitions_of_the_manual()["Engine"]

@@ -1,0 +1,142 @@
+"""What only torch's code for CUDA shows. `sh xtask/scripts/python.sh cuda` runs these tests on the stand-in."""
+
+import asyncio
+import contextlib
+import sys
+
+import pytest
+import torch
+from accelerator import FIRST, LAST, another_stream, cuda_counts, long_kernel
+from device_tensors import NAME, Engine, N, connected, full, holds, serving
+from support import PATIENCE, listen_address, run, until
+from test_manual import blocks
+
+import ucrpc
+from ucrpc import _copiers
+
+counts = cuda_counts()
+
+
+@pytest.fixture(autouse=True)
+def no_wait_is_left():
+    yield
+    until(lambda: counts.waiting == 0)
+
+
+def test_a_rank_stays_off_the_first_gpu():
+    """A context lasts as long as its process."""
+    run(sys.executable, "-m", "pytest", "--quiet", "-o", "python_functions=on_the_last_gpu", __file__)
+
+
+@pytest.mark.parametrize("kind", ["plain", "workers", "async"])
+def on_the_last_gpu(kind, size, monkeypatch):
+    torch.cuda.set_device(LAST)
+    monkeypatch.setattr("device_tensors.full", lambda value: torch.ones(N, device=LAST))
+    own = torch.ones(2 * N, device=LAST)[::2]
+
+    async def on_a_loop():
+        remote = ucrpc.AsyncChannel(engine.address, timeout=PATIENCE).proxy(Engine, NAME)
+        await remote.load({"w": own})
+        assert len([it async for it in remote.items(own)]) == 3
+
+    async def on_another_thread():
+        await asyncio.to_thread(remote.load, {"w": own})
+        await asyncio.to_thread(ucrpc.freeze, {"w": own})
+        await asyncio.to_thread(asyncio.run, on_a_loop())
+
+    with serving("tcp", kind) as (engine, channel, remote):
+        remote.weights()
+        remote.load({"w": torch.ones(N).pin_memory()})
+        assert len(list(remote.items(own))) == 3
+        # The second of these begins on the futures' thread, because it waits for the memory.
+        fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": own})) for _ in range(2)]
+        assert all(it.result() for it in fetches)
+        ucrpc.future(remote.load, {"w": own}).result()
+        asyncio.run(on_another_thread())
+    assert counts.contexts == 1 << LAST.index
+
+
+def test_sends_behind_a_kernel_keep_no_core_busy(size):
+    own = full(1)
+    with serving("tcp", "async") as (_, channel, _), long_kernel():
+        hurried = channel.proxy(Engine, NAME, timeout=0.1)
+        for call in [
+            lambda: hurried.load({"w": own}),
+            lambda: ucrpc.future(hurried.load, {"w": own}).result(),
+            lambda: next(hurried.items(own)),
+            lambda: next(hurried.items(torch.ones(1))),
+            hurried.weights,
+        ]:
+            # A call may time out before its wait has begun.
+            before = counts.waiting
+            while counts.waiting == before:
+                with pytest.raises(ucrpc.DeadlineExceeded):
+                    call()
+        assert counts.spinning == 0
+
+
+def test_receives_behind_a_kernel_share_one_core_and_two_waits(size):
+    targets = [full(0) for _ in range(12)]
+    with serving("tcp", "workers") as (engine, channel, remote):
+        engine.state = {"w": torch.ones(N)}
+        before = counts.device_waits
+        with long_kernel():
+            fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": it})) for it in targets]
+            until(lambda: counts.waiting and _copiers.waiters(FIRST)._for_device._unfinished == len(targets))
+            assert counts.spinning == 1
+        assert all(holds(it.result()["w"], 1) for it in fetches)
+    assert counts.device_waits - before <= 2
+
+
+def test_a_receive_does_not_rely_on_a_wait_that_began_before_it():
+    first, second = full(0), full(5)
+    with serving("tcp", "workers") as (engine, channel, remote):
+        engine.state = {"w": torch.ones(N)}
+        with long_kernel():
+            fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": first}))]
+            until(lambda: counts.waiting)
+            with another_stream(FIRST):
+                earlier = second.clone()
+            fetches.append(ucrpc.future(channel.bind(remote.weights, into={"w": second})))
+            until(lambda: _copiers.waiters(FIRST)._for_device._unfinished == 2)
+        assert all(it.result() for it in fetches)
+    torch.cuda.synchronize()
+    assert holds(earlier, 5)
+
+
+@pytest.mark.parametrize("priority", [0, -1, -100])
+def test_a_send_waits_for_no_other_stream_of_the_program(priority, size):
+    own = full(1)
+    with serving("tcp", "workers") as (engine, _, remote), contextlib.ExitStack() as kernels:
+        engine.state = {"w": torch.zeros(N)}
+        for stream in {torch.cuda.Stream(priority=priority) for _ in range(64)}:
+            with torch.cuda.stream(stream):
+                kernels.enter_context(long_kernel())
+        remote.load({"w": own})
+    assert holds(engine.state["w"], 1)
+
+
+def test_a_result_leaves_during_a_capture_that_is_local_to_its_thread():
+    own = full(1)
+    capture = torch.cuda.graph(torch.cuda.CUDAGraph(), capture_error_mode="thread_local")
+    with serving("tcp", "workers") as (_, _, remote), capture:
+        own.fill_(2)
+        assert holds(remote.weights()["w"], 5)
+
+
+@pytest.mark.parametrize("name", ["plain", "awaited"])
+def test_the_interceptor_of_the_manual_gives_handlers_their_settings(name):
+    manual = {"local_rank": LAST.index, "contextlib": contextlib, "torch": torch, "ucrpc": ucrpc}
+    exec(blocks("docs/python.md", "python,cuda")[0], manual)
+    service = ucrpc.Service("test.Settings", typed=True)
+
+    @service.method
+    def plain() -> tuple[int, bool]:
+        return torch.ones(1).to("cuda").device.index, torch.is_grad_enabled()
+
+    @service.method
+    async def awaited() -> tuple[int, bool]:
+        return plain()
+
+    with ucrpc.Server(listen_address("tcp"), service, workers=2, interceptors=[manual["on_own_gpu"]]) as server:
+        assert connected(server.address).bind(f"test.Settings/{name}")() == [LAST.index, False]
