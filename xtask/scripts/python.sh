@@ -8,12 +8,18 @@
 # python.sh torch: after build, installs that wheel in python/target/torch, and compiles the tests' device. torch is that of
 #   TORCH_PYTHON, by default conda-forge's for CPUs. With one for CUDA, the tests take the host's GPUs.
 # python.sh devices [ARGUMENT...]: runs the tests of tensors on a device there.
+# python.sh sharded [ARGUMENT...]: runs the tests of python/examples/sharded there.
+# python.sh cuda-torch: after build, installs that wheel in python/target/cuda/VERSION with torch's builds for CUDA, and with
+#   the stand-in of python/tests/cudart in place of NVIDIA's libraries. CUDA_TORCHES names other versions. Each takes 1.5 GB.
+# python.sh cuda [ARGUMENT...]: runs the tests of devices and of the example there.
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
 set -eu
 cd "$(dirname "$0")/../../python"
 unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER
 out=$PWD/target
 bin=$out/venv/bin
+# The oldest torch that we support, and the newest.
+cuda_torches=${CUDA_TORCHES:-2.6.0 2.16.0}
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true MYPY_CACHE_DIR="$out/mypy"
 pip_install() { "$bin/pip" install --quiet --disable-pip-version-check "$@"; }
 
@@ -54,6 +60,19 @@ install_chosen_releases() {
     done
 }
 
+install_cuda_torch() {
+    python=$out/cuda/$1/bin/python
+    python3 -m venv --without-pip "$out/cuda/$1"
+    install_there() { "$bin/pip" --python "$python" install --quiet --disable-pip-version-check --no-compile "$@"; }
+    install_there --no-deps "torch==$1"
+    install_there --no-warn-conflicts --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pytest \
+        filelock fsspec jinja2 networkx setuptools sympy
+    install_there --force-reinstall --no-deps "$out"/dist/*.whl
+    "$python" tests/cudart/install.py
+    # This also compiles the modules that every process imports.
+    PYTHONDONTWRITEBYTECODE='' "$python" -c 'import torch._dynamo, torch.distributed.fsdp; torch.ones(1, device="cuda")'
+}
+
 action=$1
 shift
 case $action in
@@ -77,7 +96,7 @@ build)
     "$bin/python" -m ucrpc.gen probe.proto -o "$out/generated"
     "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
     cd ..
-    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc tests/test_*.py tests/servers.py tests/support.py
+    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc examples/sharded tests/test_*.py tests/servers.py tests/support.py
     ;;
 api)
     "$bin/python" tests/api.py >../tests/api/python.txt
@@ -113,6 +132,25 @@ devices)
     cd tests
     exec "$out/torch/bin/python" -m pytest --quiet device_tensors.py "$@"
     ;;
+sharded)
+    cd tests
+    PYTHONPATH=$PWD/../examples/sharded exec "$out/torch/bin/python" -m pytest --quiet sharded_example.py "$@"
+    ;;
+cuda-torch)
+    for version in $cuda_torches; do
+        install_cuda_torch "$version"
+    done
+    ;;
+cuda)
+    cd tests
+    for version in $cuda_torches; do
+        echo "torch $version"
+        # The stand-in has no NCCL, and FSDP2 of torch 2.6 cannot train on the host.
+        PYTHONPATH=$PWD/../examples/sharded "$out/cuda/$version/bin/python" -m pytest --quiet \
+            device_tensors.py cuda_rules.py sharded_example.py \
+            --deselect tests/sharded_example.py::test_workers_follow_fsdp2_until_a_rank_dies "$@"
+    done
+    ;;
 fuzz)
     pip_install atheris
     mkdir -p "$out/fuzz"
@@ -127,7 +165,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, api, test, portable, torch, devices, fuzz or models" >&2
+    echo "use build, api, test, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

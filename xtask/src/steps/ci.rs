@@ -272,6 +272,7 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "sh xtask/scripts/python.sh test",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
+            "sh xtask/scripts/python.sh sharded",
         ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],

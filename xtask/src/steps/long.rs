@@ -4,7 +4,7 @@ use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
     LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES,
-    REDIS, ROOT, RUNSC, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS,
+    REDIS, ROOT, RUNSC, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -161,6 +161,17 @@ pub(super) const STEPS: &[Step] = &[
             "bash xtask/scripts/fabric-rdma.sh target/debug/ucrpc",
             "python3 -m venv target/kubernetes && target/kubernetes/bin/pip install --quiet kubernetes-validate",
             "target/kubernetes/bin/kubernetes-validate --strict docs/fabric.yaml",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "python-cuda",
+        about: "Python's tests of devices with the oldest and the newest torch for CUDA, on a stand-in for NVIDIA's libraries",
+        needs: &[UCX, VENV, HISTORY, CXX, VERBS_UCX, VERBS_HEADERS],
+        lines: &[
+            "sh xtask/scripts/python.sh build",
+            "sh xtask/scripts/python.sh cuda-torch",
+            "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh cuda",
         ],
         ..STEP
     },
