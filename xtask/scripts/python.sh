@@ -107,12 +107,10 @@ test)
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
 portable)
-    rm -rf "$out/portable"
-    # As for a release, the two native modules have one file name.
-    cargo clean --quiet --locked -p ucrpc-python
-    RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-portable.sh" \
+    rm -rf "$out/portable/dist" "$out/portable/site"
+    # The core is outside this workspace, so the wrapper of portable.sh would not reach it.
+    CARGO_TARGET_DIR=$out/portable RUSTFLAGS='--cfg ucrpc_portable' \
         "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/portable/dist"
-    cargo clean --quiet --locked -p ucrpc-python
     pip_install --no-deps --target "$out/portable/site" "$out"/portable/dist/*.whl
     cd tests
     UCRPC_PORTABLE=1 UCRPC_RELEASES=none PYTHONPATH=$out/portable/site exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
