@@ -91,7 +91,7 @@ def test_workers_follow_fsdp2_until_a_rank_dies(stack, monkeypatch):
 
 def test_a_worker_that_the_trainer_has_left_behind_refuses_to_serve(engine, stack, monkeypatch):
     source = stack.enter_context(contextlib.closing(shards.Source(listen_address("tcp"))))
-    with contextlib.ExitStack() as step, pytest.raises(ucrpc.NotFound, match="no longer offers"):
+    with contextlib.ExitStack() as step, pytest.raises(ucrpc.NotFound, match=r"rank at tcp.* no longer offers"):
         before_third_read(monkeypatch, step.close)
         engine.pull(2, [step.enter_context(source.offering(model_at(2).state_dict()))])
     with pytest.raises(ucrpc.Unavailable):
@@ -112,6 +112,17 @@ def test_a_prediction_waits_for_a_pull(engine, stack, monkeypatch):
     before_third_read(monkeypatch, predict)
     engine.pull(2, [offered(stack, model_at(2).state_dict())])
     assert predictions[0].result()
+
+
+def test_a_prediction_does_not_wait_for_a_rank_before_the_first_read(engine, stack, monkeypatch):
+    threads = stack.enter_context(concurrent.futures.ThreadPoolExecutor())
+    answers = []
+    monkeypatch.setattr(
+        ucrpc.Channel, "connect", lambda _: answers.append(threads.submit(serves, engine, 1).result(PATIENCE))
+    )
+
+    engine.pull(2, [offered(stack, model_at(2).state_dict())])
+    assert answers == [True] and serves(engine, 2)
 
 
 def test_a_result_that_is_still_leaving_keeps_its_step():

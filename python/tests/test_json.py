@@ -131,6 +131,12 @@ def test_the_error_for_a_missing_path_shows_a_similar_one(keys: list[str], examp
     )
 
 
+def test_the_error_for_a_missing_name_picks_a_similar_one_of_many(channel: Any) -> None:
+    state = {f"layer.{it}.weight": np.ones(2) for it in range(300)}
+    with pytest.raises(ValueError, match=r"for example, 'layer\.299\.weight'"):
+        channel.bind(identity, into={"layer.299.wieght": np.zeros(2)})(state)
+
+
 def test_bound_functions_have_the_types_of_their_originals(channel: ucrpc.Channel, address: str) -> None:
     x = np.ones(3, np.float32)
     assert assert_type(channel.bind(scale)(x, by=3), NDArray[np.float32]).tolist() == [3, 3, 3]

@@ -12,6 +12,7 @@ from ._layout import Form
 # The peer chooses the paths among which an error finds its example, so their number and length have limits.
 _MAX_EXAMPLES = 10_000
 _MAX_EXAMPLE_LENGTH = 200
+_MAX_LIST_LENGTH = 1000
 
 
 def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
@@ -56,13 +57,15 @@ def match(into: dict[str, Array], sources: Mapping[str, Array | Form], message: 
 
 
 def _others(missing: str, into: Mapping[str, object], sources: Mapping[str, object], message: bytes) -> str:
-    if not any(name.startswith("$") for name in sources):
-        return f"only {list(sources)!r:.1000}"
+    is_nested = any(name.startswith("$") for name in sources)
+    if not is_nested and len(listed := repr(list(sources))) <= _MAX_LIST_LENGTH:
+        return f"only {listed}"
 
     # The names that nested arrays have on the wire would tell the reader nothing. A similar path that `into` lacks
     # shows what a wrapper such as torch.compile has added.
     keys = set(missing.split("."))
-    paths = itertools.islice(_json.paths_in(message, _MAX_EXAMPLE_LENGTH), _MAX_EXAMPLES)
+    names = (name[:_MAX_EXAMPLE_LENGTH] for name in sources)
+    paths = itertools.islice(_json.paths_in(message, _MAX_EXAMPLE_LENGTH) if is_nested else names, _MAX_EXAMPLES)
     example = max(paths, key=lambda it: (it not in into, len(keys.intersection(it.split(".")))), default=None)
     if example == missing:
         return "several at that path"

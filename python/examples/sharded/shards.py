@@ -166,7 +166,17 @@ class Read:
 
     def run(self) -> None:
         into = {str(index): self.targets[it.name].view(it.box) for index, it in enumerate(self.slices)}
-        self.channel.bind(f"{SERVICE}/read", into=into)(offer=self.offer.id, slices=self.slices)
+        with _naming(self.offer):
+            self.channel.bind(f"{SERVICE}/read", into=into)(offer=self.offer.id, slices=self.slices)
+
+
+@contextlib.contextmanager
+def _naming(offer: Offer) -> Iterator[None]:
+    """The worker's caller would otherwise take a rank's failure for that of the worker."""
+    try:
+        yield
+    except ucrpc.RpcError as error:
+        raise type(error)(f"the rank at {offer.address}: {error.message}", code=error.code) from error
 
 
 @contextlib.contextmanager
@@ -180,8 +190,10 @@ def planned_reads(offers: Iterable[Offer], targets: Mapping[str, Shard]) -> Iter
         planned: dict[str, set[Box]] = {name: set() for name in targets}
         for offer in offers:
             channel = channels.enter_context(ucrpc.Channel(offer.address, timeout=READ_TIMEOUT))
-            channel.connect()
-            slices = _new_slices(channel.proxy(Rank, SERVICE).places(offer.id), targets, planned)
+            with _naming(offer):
+                channel.connect()
+                places = channel.proxy(Rank, SERVICE).places(offer.id)
+            slices = _new_slices(places, targets, planned)
             reads += [Read(channel, offer, bucket, targets) for bucket in _buckets(slices)]
 
         for name, boxes in planned.items():

@@ -29,12 +29,14 @@ class Worker:
         unique = {id(it): (name, it) for name, it in model.state_dict(keep_vars=True).items()}
         self._targets = {name: shards.Shard.of(it) for name, it in unique.values()}
 
+        self._pulling = threading.Lock()
         self._lock = threading.Lock()
         # It is None unless all weights are of one step.
         self._step: int | None = None
 
     def pull(self, step: int, offers: list[shards.Offer]) -> None:
-        with self._lock, shards.planned_reads(offers, self._targets) as reads:
+        # Planning may wait for a silent rank, and predictions go on meanwhile.
+        with self._pulling, shards.planned_reads(offers, self._targets) as reads, self._lock:
             # A read that fails releases the lock, so the lock alone would let the next call see a part of each step.
             self._step = None
             for read in reads:
