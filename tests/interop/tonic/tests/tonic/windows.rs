@@ -186,7 +186,7 @@ pub async fn requests_that_wait_for_a_limit_stay_with_the_client() {
     {
         let sent = Arc::new(AtomicUsize::new(0));
         let counter = sent.clone();
-        let relay = Relay::start(&server.address.to_string(), move |link| {
+        let relay = Relay::start(server.address.to_string(), move |link| {
             let counter = counter.clone();
             let up = move |bytes: &[u8]| {
                 counter.fetch_add(bytes.len(), SeqCst);
