@@ -53,6 +53,7 @@ impl<T> Timers<T> {
     }
 
     /// When the next timer is due.
+    #[inline]
     pub(crate) fn next(&self) -> Option<Instant> {
         self.due.first_key_value().map(|(id, _)| id.at)
     }

@@ -120,7 +120,9 @@ impl Replies {
         if self.has_backlog() {
             return Poll::Pending;
         }
-        self.gates.drain(..).for_each(Accepted::open);
+        if !self.gates.is_empty() {
+            self.gates.drain(..).for_each(Accepted::open);
+        }
         Poll::Ready(())
     }
 
@@ -241,6 +243,7 @@ impl Replies {
         }
     }
 
+    #[inline]
     #[inline]
     fn count_unread(&mut self) {
         let now = self.outbox.stuck() + self.large_backlog();

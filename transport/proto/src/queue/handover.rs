@@ -142,11 +142,13 @@ impl<L: Loop> Handover<L> {
     }
 
     /// The thread has armed the loop, and is about to sleep.
+    #[inline]
     pub fn lend(&self, lent: L) {
         *lock(&self.lent) = Some(lent);
     }
 
     /// The thread has woken up. Also returns whether the loop was waiting for a leader.
+    #[inline]
     pub fn take_back(&self) -> Option<(L, bool)> {
         self.is_reclaimed.store(true, Relaxed);
         let mut lent = lock(&self.lent);
