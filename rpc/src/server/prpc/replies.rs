@@ -244,7 +244,6 @@ impl Replies {
     }
 
     #[inline]
-    #[inline]
     fn count_unread(&mut self) {
         let now = self.outbox.stuck() + self.large_backlog();
         let before = self.unread.as_ref().map_or(0, |unread| unread.bytes());
