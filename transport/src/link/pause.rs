@@ -54,7 +54,7 @@ impl Link {
         }
     }
 
-    /// The TCP or Unix socket that carries the frames, or stays open beside UCX.
+    /// Returns the connection's data socket, or its control socket if it uses UCX.
     pub(crate) fn socket(&self) -> Option<&Stream> {
         match self {
             Self::Tcp(link) => Some(&link.stream),

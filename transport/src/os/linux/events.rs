@@ -11,9 +11,9 @@ use rustix::{
     pipe::PipeFlags,
 };
 
-/// Whether a forked child has its parent's pollers.
+/// True if a forked child inherits its parent's pollers.
 pub(crate) const INHERITS_POLLERS: bool = true;
-/// Whether a new event of a poller wakes the poller around it, even if older events still wait.
+/// True if a nested poller wakes its parent for each new event, even while earlier events are pending.
 pub(crate) const REPEATS_NESTED_EDGES: bool = true;
 
 /// A descriptor that any thread can make readable. Each ring is an edge, even if nobody clears it.

@@ -62,7 +62,7 @@ pub fn disconnect(socket: &impl AsFd) -> io::Result<()> {
     Ok(rustix::net::connect_unspec(socket)?)
 }
 
-/// Whether the kernel acknowledges data at once.
+/// Returns the value of `TCP_QUICKACK`.
 pub fn quickack(socket: &impl AsFd) -> io::Result<bool> {
     SockRef::from(socket).tcp_quickack()
 }
