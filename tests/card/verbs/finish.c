@@ -77,9 +77,10 @@ static int poll_pair(struct pair *pair, int most, struct ibv_wc *completions) {
         pair->first_work = (pair->first_work + 1) % pair->work_capacity;
         pair->work_count--;
         pair->retrying_since = NEVER;
-        release_work(work);
 
         bool is_error = work->status != IBV_WC_SUCCESS;
+        if (!is_error) check_keys_in_ledger(work->local_entries);
+        release_work(work);
         if (is_error) fail_pair(pair);
         if (!is_error && !work->is_signaled) continue;
         completions[found++] = (struct ibv_wc){

@@ -2,6 +2,9 @@
 //
 // Hardware may touch that memory at any time until then. So giving it back is a fault at once, even if this card has moved the bytes
 // already. Memory is given back by `free`, by the end of its registration, and by the allocators that call `card_given_back`.
+//
+// The exception is a poster that ends a registration, and then its pair. UCX 1.13 does that with its own registrations of targets when a
+// worker with a full pair is destroyed. Hardware then only fails the post, so that is a fault only if the post succeeds here.
 #include <inttypes.h>
 #include <unistd.h>
 
@@ -26,6 +29,7 @@ static void add(struct entry **list, struct use use) {
 
     struct entry *entry = take_entry();
     entry->use = use;
+    entry->ended_key = ANY_KEY;
     entry->next = *list;
     entry->version++;
     *list = entry;
@@ -75,15 +79,28 @@ void check_ledger(uintptr_t start, size_t len, uint32_t key) {
     for (uint32_t word = 0; word < ledger->words_used; word++) {
         for (uint64_t taken = ledger->taken[word]; taken; taken &= taken - 1) {
             struct use use;
-            if (!read_entry(&ledger->entries[64 * word + __builtin_ctzll(taken)], &use)) continue;
+            struct entry *entry = &ledger->entries[64 * word + __builtin_ctzll(taken)];
+            if (!read_entry(entry, &use)) continue;
 
             bool overlaps = use.start < start + len && start < use.start + use.len;
             if (!overlaps || (key != ANY_KEY && key != use.key) || !can_touch_this_process(use)) continue;
 
+            if (key != ANY_KEY && use.poster == use.owner) {
+                entry->ended_key = key;
+                continue;
+            }
             report_fault("early release: %u bytes at %#" PRIx64 " are %s, although %s post for them has not ended", use.len, use.start,
                          key == ANY_KEY ? "given back" : "deregistered", use.poster == use.owner ? "this process's" : "a peer's");
             return;
         }
+    }
+}
+
+void check_keys_in_ledger(const struct entry *list) {
+    for (; list; list = list->next) {
+        if (list->ended_key != list->use.key) continue;
+        report_fault("early release: %u bytes at %#" PRIx64 " were deregistered before this process's post for them had ended",
+                     list->use.len, list->use.start);
     }
 }
 
