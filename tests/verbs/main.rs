@@ -19,6 +19,7 @@ mod paths;
 mod silent;
 mod stalls;
 mod store;
+mod stuck;
 mod waiting;
 
 use std::{process::ExitCode, time::Duration};
@@ -48,6 +49,7 @@ fn trials() -> Vec<Trial> {
         paths::trials(),
         silent::trials(),
         stalls::trials(),
+        stuck::trials(),
         waiting::trials(),
     ]
     .into_iter()
@@ -73,6 +75,7 @@ fn run(group: &str, case: &str) {
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),
         "silent" => silent::run(&runtime, case),
+        "stuck" => runtime.block_on(stuck::run(case)),
         "store" => runtime.block_on(store::serve()),
         _ => panic!("there is no group {group}"),
     }

@@ -129,6 +129,9 @@ impl ChannelInner {
         if outage::is_possible(&conn.sender) && !matches!(on.endpoint.address, Address::UcxCm(_)) {
             conn.update_rules(|rules| *rules = self.outage_rules(is_native));
         }
+        if matches!(on.endpoint.address, Address::Auto(_)) {
+            outage::watch_transfers(&conn.sender);
+        }
 
         if let Some(link) = &conn.streams.link {
             // Without the handshake, the server may be anything.

@@ -1,11 +1,13 @@
 //! Follows the rules for a server that is cut off, which `ucrpc-proto` has in `outage/rules.rs`.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+use std::task::Waker;
 
-use ucrpc_transport::__private::outage::{ClientRules, Load, Verdict, set_patience};
+use ucrpc_transport::__private::outage::{self, ClientRules, Load, Verdict, set_patience};
 
 use super::connection::Conn;
+use super::table::CallTable;
 use crate::wire::outage::OutageFrame;
 use crate::{Code, Status};
 
@@ -45,20 +47,56 @@ impl Conn {
 
         let Some(cause) = self.streams.outage() else { return };
         // Under the table's lock, no attempt can enter between the verdict and its effect.
-        let mut calls = self.calls();
-        let load = Load { has_calls: calls.waiting() > 0, has_streams: self.streams.len() > 0 };
-        match calls.outage.verdict(cause, load) {
+        let calls = self.calls();
+        match calls.outage.verdict(cause, self.load(&calls)) {
             Verdict::Wait => {}
             Verdict::GiveUp => {
                 drop(calls);
                 self.streams.give_up();
             }
-            Verdict::Redial => {
-                self.retired.store(true, Ordering::Release);
-                calls.end_if_idle();
-                drop(calls);
-                self.subchannel.forget(self, Status::new(Code::ETIMEDOUT, "the server cannot be reached"));
-            }
+            Verdict::Redial => self.redial(calls),
         }
+    }
+
+    /// Acts while a transfer over RDMA is stuck. Returns false if that is over.
+    #[cold]
+    pub(super) fn review_transfer(self: &Arc<Self>, was_stuck: bool) -> bool {
+        let mut calls = self.calls();
+        if !outage::is_stuck(&self.sender) {
+            calls.movable.clear();
+            return false;
+        }
+
+        // Only the callers know which calls may be repeated.
+        let callers = if was_stuck { Vec::new() } else { calls.remind_all() };
+        match calls.outage.verdict_if_stuck(self.load(&calls), calls.are_all_movable()) {
+            Verdict::Wait => drop(calls),
+            Verdict::GiveUp => {
+                calls.close();
+                drop(calls);
+                outage::leave(&self.sender);
+            }
+            Verdict::Redial => self.redial(calls),
+        }
+        callers.into_iter().for_each(Waker::wake);
+        true
+    }
+
+    /// The caller of an attempt would send it again, if the connection ended because its transfer is stuck.
+    pub(super) fn offer_to_move(&self, id: i64) {
+        if outage::is_stuck(&self.sender) && self.calls().movable.insert(id) {
+            self.streams.wake_task();
+        }
+    }
+
+    fn load(&self, calls: &CallTable) -> Load {
+        Load { has_calls: calls.waiting() > 0, has_streams: self.streams.len() > 0 }
+    }
+
+    fn redial(self: &Arc<Self>, mut calls: MutexGuard<'_, CallTable>) {
+        self.retired.store(true, Ordering::Release);
+        calls.end_if_idle();
+        drop(calls);
+        self.subchannel.forget(self, Status::new(Code::ETIMEDOUT, "the server cannot be reached"));
     }
 }

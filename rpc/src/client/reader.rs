@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use ucrpc_transport::__private::allow_rest;
-use ucrpc_transport::__private::outage::ClientRules;
+use ucrpc_transport::__private::outage::{ClientRules, is_stuck};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::answers::Answers;
@@ -39,6 +39,7 @@ pub(super) struct Reader {
     backpressure: Backpressure,
     /// True if the server was paused at the last poll.
     is_paused: bool,
+    is_stuck: bool,
     /// Large requests may wait for the window of an RDMA connection.
     is_paced: bool,
     /// Why it has stopped reading.
@@ -107,6 +108,9 @@ impl Portable for Reader {
         if self.conn.sender.is_peer_paused() != self.is_paused {
             self.on_pause();
         }
+        if self.is_stuck || is_stuck(&self.conn.sender) {
+            self.is_stuck = self.conn.review_transfer(self.is_stuck);
+        }
         let calls = self.conn.calls();
         let armed = calls.armed();
         let (may_wait, has_question) = (calls.outage.is_wanted(), calls.outage.has_question());
@@ -138,8 +142,17 @@ impl Reader {
     /// If the dispatcher stops before the task has started, dropping the reader ends the calls.
     pub(super) fn spawn(conn: Arc<Conn>, connection: Connection) {
         let (answers, alarm, backpressure) = Default::default();
-        let reader =
-            Self { conn, answers, alarm, closing: None, backpressure, is_paused: false, is_paced: false, end: None };
+        let reader = Self {
+            conn,
+            answers,
+            alarm,
+            closing: None,
+            backpressure,
+            is_paused: false,
+            is_stuck: false,
+            is_paced: false,
+            end: None,
+        };
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
     }
 

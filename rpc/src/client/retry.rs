@@ -40,7 +40,7 @@ impl Backoff {
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub enum RetryOn {
-    /// None.
+    /// None. A call that [may run twice](super::Call::repeatable) still moves to TCP if its transfer over RDMA is stuck.
     Never,
     /// Failures where the handler certainly did not run: there was no connection, the request did not arrive, or the
     /// server refused the call because it is stopping, at its limit or overcrowded. A handler's own `ELOGOFF` or

@@ -6,6 +6,7 @@
 //! The table has a lock because a call may be polled or dropped on any thread. The reader takes it once for each batch
 //! of answers, which is faster than a lock-free table, whose slots would move between cores one by one.
 
+use std::collections::BTreeSet;
 use std::task::Waker;
 use std::time::Instant;
 
@@ -67,6 +68,8 @@ pub(super) struct CallTable {
     /// Attempts that were given up before it was known whether the server understands a cancel.
     uncancelled: Vec<i64>,
     pub(super) outage: ClientRules,
+    /// While a transfer is stuck: the attempts whose callers would send them again.
+    pub(super) movable: BTreeSet<i64>,
 }
 
 /// An attempt that has entered the table.
@@ -238,6 +241,16 @@ impl CallTable {
     pub(super) fn end_if_idle(&mut self) -> bool {
         self.ended |= self.waiting == 0;
         self.ended
+    }
+
+    /// Lets no further attempt enter.
+    pub(super) fn close(&mut self) {
+        self.ended = true;
+    }
+
+    pub(super) fn are_all_movable(&self) -> bool {
+        let is_movable = |slot: &Slot| slot.mailbox.is_none() || self.movable.contains(&slot.id);
+        self.movable.len() >= self.waiting && self.slots.iter().all(is_movable)
     }
 
     pub(super) fn has_been_used(&self) -> bool {

@@ -9,7 +9,7 @@ struct cable *cables;
 uint64_t wire_delay, retry_time;
 
 // 0 is unlimited.
-static uint64_t bits_per_nanosecond;
+static uint64_t bits_per_microsecond;
 
 static char *chunks;
 static size_t mapped_bytes;
@@ -30,7 +30,7 @@ void *in_chunks(uint64_t position) {
 void join_fabric(void) {
     wire_delay = setting("CARD_DELAY_NS", 0);
     retry_time = setting("CARD_RETRY_MS", 500) * MILLISECOND;
-    bits_per_nanosecond = setting("CARD_GBIT", 0);
+    bits_per_microsecond = setting("CARD_MBIT", 1000 * setting("CARD_GBIT", 0));
     fabric = map_fabric_file("fabric", 0, sizeof *fabric);
     cables = map_fabric_file("cables", 0, MOST_PROCESSES * sizeof *cables);
     map_chunks();
@@ -46,11 +46,11 @@ uint32_t take_number(_Atomic uint32_t *made, uint32_t most, const char *what) {
 }
 
 uint64_t book_wire(_Atomic uint64_t *free_at, uint64_t earliest, uint64_t len) {
-    if (!bits_per_nanosecond) return earliest;
+    if (!bits_per_microsecond) return earliest;
 
     uint64_t old = *free_at, end;
     do {
-        end = MAX(old, earliest) + len * 8 / bits_per_nanosecond;
+        end = MAX(old, earliest) + len * 8000 / bits_per_microsecond;
     } while (!atomic_compare_exchange_weak(free_at, &old, end));
     return end;
 }

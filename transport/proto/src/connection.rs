@@ -26,7 +26,7 @@ mod silent;
 mod tests;
 
 /// The number of a PONG that answers no PING. PINGs are numbered from 1.
-const UNASKED: u64 = 0;
+pub const UNASKED: u64 = 0;
 
 /// The number of a PING on the control socket of UCX that only asks whether the peer's process runs. Its answer says nothing
 /// about the path of the data.

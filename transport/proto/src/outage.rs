@@ -15,6 +15,7 @@ mod answers;
 mod rules;
 #[cfg(test)]
 mod tests;
+pub mod transfer;
 
 use std::time::{Duration, Instant};
 

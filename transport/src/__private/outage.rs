@@ -47,3 +47,25 @@ pub fn give_up(sender: &Sender) {
         sender.shared().announce();
     }
 }
+
+/// Lets a client find out whether a transfer over RDMA [is stuck](is_stuck).
+pub fn watch_transfers(sender: &Sender) {
+    sender.shared().outage.watch_transfers();
+}
+
+/// Returns true if the peer runs, but RDMA has gone silent during a transfer. A change wakes the protocol's task.
+#[inline]
+pub fn is_stuck(sender: &Sender) -> bool {
+    sender.shared().outage.is_stuck()
+}
+
+/// Ends a connection because it was stuck, even if that is over.
+pub fn leave(sender: &Sender) {
+    sender.shared().outage.leave();
+    sender.abort();
+}
+
+/// Returns true after [`leave`].
+pub fn has_left(sender: &Sender) -> bool {
+    sender.shared().outage.has_left()
+}

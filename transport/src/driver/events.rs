@@ -33,6 +33,14 @@ const PROGRESS_PER_TURN: usize = 64;
 /// How many UCX events to handle in one turn.
 const EVENTS_PER_TURN: usize = 1024;
 
+#[inline]
+fn is_arrival(event: &Event) -> bool {
+    match event {
+        Event::FetchDone { result, .. } | Event::WindowDone { result, .. } => result.is_ok(),
+        _ => matches!(event, Event::Message { .. } | Event::Announced { .. }),
+    }
+}
+
 impl Core {
     /// Calls UCX until it produces an event, has no work left, or has used its share of the turn. Events are handled at
     /// once, without another call that would probably find nothing: the next turn comes soon.
@@ -61,6 +69,7 @@ impl Core {
             let Some(engine) = self.io.engine_with_events() else { return taken > 0 };
             let worker = engine.worker.id();
             let Some(event) = engine.worker.poll_event() else { return taken > 0 };
+            engine.arrivals += u64::from(is_arrival(&event));
             match event {
                 Event::Message { header, data, from } => match header::plain(&header).filter(|_| from.is_none()) {
                     Some(header) => self.on_ucx_message(worker, &header, true, |link, core, io| {

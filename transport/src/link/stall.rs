@@ -8,14 +8,12 @@ use std::time::{Duration, Instant};
 
 use crate::{
     link::{Backend, backend::Unsent, core::ConnCore},
+    proto::outage::transfer::SLOWEST,
     shared::{connection::Phase, info::Stall},
 };
 
 /// A stall is logged when it has been reported for this long.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
-
-/// Transfers that report only their end first get the time that they would take at this rate, bytes per second.
-const SLOWEST: u64 = 4 << 20;
 
 /// What the watchdog saw the last time.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]

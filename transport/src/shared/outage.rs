@@ -1,6 +1,9 @@
 //! What a connection's protocol and its dispatcher tell each other about an outage. `proto/outage.rs` has the rules.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use crate::{
     lock::Mutex,
@@ -8,7 +11,13 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(crate) struct OutageState(Mutex<State>);
+pub(crate) struct OutageState {
+    state: Mutex<State>,
+    is_stuck: AtomicBool,
+    watches_transfers: AtomicBool,
+    /// The connection was aborted because of a stuck transfer.
+    has_left: AtomicBool,
+}
 
 #[derive(Default)]
 struct State {
@@ -21,31 +30,57 @@ struct State {
 impl OutageState {
     /// How long the peer may be cut off.
     pub(crate) fn patience(&self) -> Duration {
-        Duration::from_millis(self.0.lock().patience_ms.into())
+        Duration::from_millis(self.state.lock().patience_ms.into())
     }
 
     pub(crate) fn set_patience(&self, patience: Duration) {
-        self.0.lock().patience_ms = patience.min(MAX_PATIENCE).as_millis() as u32;
+        self.state.lock().patience_ms = patience.min(MAX_PATIENCE).as_millis() as u32;
     }
 
     pub(crate) fn cause(&self) -> Option<Cause> {
-        self.0.lock().cause
+        self.state.lock().cause
     }
 
     /// Returns true if that is news.
     pub(crate) fn publish(&self, cause: Option<Cause>) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.is_given_up &= cause.is_some();
         std::mem::replace(&mut state.cause, cause) != cause
     }
 
     /// Holds only for the current outage. Returns true if the dispatcher must be told.
     pub(crate) fn give_up(&self) -> bool {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.cause.is_some() && !std::mem::replace(&mut state.is_given_up, true)
     }
 
     pub(crate) fn is_given_up(&self) -> bool {
-        self.0.lock().is_given_up
+        self.state.lock().is_given_up
+    }
+
+    pub(crate) fn watch_transfers(&self) {
+        self.watches_transfers.store(true, Relaxed);
+    }
+
+    pub(crate) fn watches_transfers(&self) -> bool {
+        self.watches_transfers.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.load(Relaxed)
+    }
+
+    /// Returns true if that is news.
+    pub(crate) fn publish_stuck(&self, is_stuck: bool) -> bool {
+        self.is_stuck.swap(is_stuck, Relaxed) != is_stuck
+    }
+
+    pub(crate) fn leave(&self) {
+        self.has_left.store(true, Relaxed);
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.has_left.load(Relaxed)
     }
 }

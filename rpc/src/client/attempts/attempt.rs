@@ -3,7 +3,8 @@
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::Mail, Frame, Waiting};
+use ucrpc_transport::__private::{Mail, outage};
+use ucrpc_transport::{Frame, Waiting};
 
 use crate::call::{CallOptions, ResponseMemory};
 use crate::client::balance::{Outcome, Picked};
@@ -81,7 +82,15 @@ impl Attempt {
     #[inline]
     pub(super) fn only_waits(&self, cx: &Context<'_>) -> bool {
         let conn = self.conn();
-        !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
+        let is_silent = conn.sender.is_peer_paused() || outage::is_stuck(&conn.sender);
+        !(is_silent || nested::parks_thread(cx) && conn.dispatcher.is_current())
+    }
+
+    /// Lets a repeatable call leave a stuck transfer, unless the card may keep the caller's buffer.
+    pub(super) fn offer_to_move(&self) {
+        if !self.lands {
+            self.conn().offer_to_move(self.id);
+        }
     }
 
     #[cold]

@@ -40,7 +40,7 @@ pub(super) struct Extended {
     pub(super) hedge_after: Option<Duration>,
     pub(super) hedge_at: Option<Instant>,
     pub(super) retry_at: Option<Instant>,
-    /// The retries that only waited for a leader, or left a connection that was lost while idle. They count against no limit.
+    /// The retries that only waited for a leader, or left a connection that was stuck, or lost while idle. They count against no limit.
     pub(super) free_retries: u32,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
     pub(super) alarm: Alarm,

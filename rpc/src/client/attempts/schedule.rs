@@ -82,6 +82,9 @@ impl CallState {
             if let Some(result) = self.poll_attempts(cx) {
                 return Poll::Ready(result);
             }
+            if self.call.options.repeatable == Some(true) {
+                self.attempts().for_each(Attempt::offer_to_move);
+            }
             let progress = if self.attempt.is_some() && !self.leave_silent_server() {
                 self.poll_timers()?
             } else {

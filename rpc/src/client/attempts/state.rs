@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::Mail;
+use ucrpc_transport::__private::{Mail, outage};
 
 use super::attempt::Attempt;
 use super::extended::{Extended, Opens};
@@ -306,6 +306,7 @@ impl CallState {
         let is_unheard =
             matches!(&answer, Answer::Lost(why) if attempt.take_unsent().is_some() || why.code() == Code::ECONNREFUSED);
         let was_held = is_unheard && attempt.conn().holds_requests();
+        let has_moved = matches!(answer, Answer::Lost(_)) && outage::has_left(&attempt.conn().sender);
         let mut pushed = None;
         let result = attempt.conn().decode(answer, &mut pushed);
         let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
@@ -315,7 +316,8 @@ impl CallState {
             self.extended().stream = pushed;
         }
         let Err(status) = result else { return Some(result) };
-        if was_held && self.attempts().next().is_none() {
+        if (was_held || has_moved) && self.attempts().next().is_none() {
+            self.extended().may_have_run |= !is_unheard;
             self.retry_for_free(status);
             return None;
         }

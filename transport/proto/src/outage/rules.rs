@@ -135,10 +135,14 @@ impl ClientRules {
         if self.is_ucrpc { own.min(self.granted) } else { own }
     }
 
+    /// Returns true if a request could run after the calls of another connection.
+    fn has_requests(&self, load: Load) -> bool {
+        load.has_calls || self.has_abandoned || self.question == Question::BehindRequest
+    }
+
     pub fn verdict(&self, cause: Cause, load: Load) -> Verdict {
         let covers_calls = self.wish.is_some_and(|wish| wish.covers_calls);
-        // Such a request could run after the calls of another connection.
-        let has_requests = load.has_calls || self.has_abandoned || self.question == Question::BehindRequest;
+        let has_requests = self.has_requests(load);
 
         match self.role {
             Role::Tunnel | Role::Cluster if !load.has_calls && !load.has_streams => Verdict::GiveUp,
@@ -147,6 +151,19 @@ impl ClientRules {
             Role::Single if covers_calls && (has_requests || cause != Cause::Path) => Verdict::Wait,
             Role::Single if load.has_streams && !has_requests => Verdict::Redial,
             Role::Single => Verdict::GiveUp,
+        }
+    }
+
+    /// The verdict on a [stuck transfer](super::transfer). The card may still succeed, so it fails no call and no stream.
+    /// `are_repeatable` says that all waiting calls can be sent again on the next connection.
+    pub fn verdict_if_stuck(&self, load: Load, are_repeatable: bool) -> Verdict {
+        let keeps_calls = !are_repeatable || self.wish.is_some_and(|wish| wish.covers_calls);
+        let is_needed = load.has_streams || (load.has_calls && keeps_calls);
+
+        match (self.has_requests(load), is_needed) {
+            (true, false) => Verdict::GiveUp,
+            (true, true) if self.role == Role::Single => Verdict::Wait,
+            _ => Verdict::Redial,
         }
     }
 }

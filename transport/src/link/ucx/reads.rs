@@ -23,13 +23,15 @@ pub(super) struct Reads {
     running: u32,
     /// How many have ended.
     ended: u64,
+    /// The bytes of the longest one since none was running.
+    longest: usize,
     /// Each has taken its credit, and is a send in progress at the peer.
     waiting: VecDeque<Read>,
 }
 
 impl Reads {
     pub(super) fn new(limit: u32) -> Self {
-        Self { limit, running: 0, ended: 0, waiting: VecDeque::new() }
+        Self { limit, running: 0, ended: 0, longest: 0, waiting: VecDeque::new() }
     }
 
     /// Lowers the limit, so that the answers to frames which have passed a body do not wait for that body in the card.
@@ -41,6 +43,8 @@ impl Reads {
     /// Returns the read if it may start now, and otherwise keeps it.
     #[inline]
     pub(super) fn admit(&mut self, read: Read) -> Option<Read> {
+        let (Read::Whole { source, .. } | Read::Part { source, .. }) = &read;
+        self.longest = source.len().max(self.longest() as usize);
         if self.running < self.limit {
             return Some(read);
         }
@@ -68,6 +72,11 @@ impl Reads {
 
     pub(super) fn running(&self) -> u32 {
         self.running
+    }
+
+    #[inline]
+    pub(super) fn longest(&self) -> u64 {
+        if self.running > 0 { self.longest as u64 } else { 0 }
     }
 
     pub(super) fn ended(&self) -> u64 {

@@ -1,0 +1,76 @@
+//! Exchanges the reports that tell a stuck transfer from a slow one. `proto/outage/transfer.rs` judges them.
+
+use crate::{
+    Result,
+    link::{Backend, core::ConnCore, io::Io, receive, ucx::UcxLink},
+    proto::{
+        connection::UNASKED,
+        control,
+        header::Kind,
+        hello::Message,
+        outage::transfer::{Activity, Finding, Report, Sample},
+    },
+};
+
+impl UcxLink {
+    /// Sends a PING on the control socket, and a report if the connection's protocol could leave a stuck transfer.
+    pub(super) fn ping_on_socket(&mut self, core: &ConnCore, io: &mut Io, id: u64) -> Result<()> {
+        self.say(&Message::Ping(id))?;
+        if !self.has_card || !core.shared.outage.watches_transfers() {
+            return Ok(());
+        }
+
+        let (now, sampler) = (io.now, self.sampler(io));
+        self.watch.ask(now, sampler).map_or(Ok(()), |report| self.say(&Message::Ping(report.to_question())))
+    }
+
+    pub(super) fn on_socket_ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
+        let Some(theirs) = Report::of_question(id).filter(|_| self.has_card) else {
+            return self.say(&Message::Pong(id));
+        };
+
+        let (now, sampler) = (io.now, self.sampler(io));
+        let Some(ours) = self.watch.answer(now, sampler) else { return Ok(()) };
+        if ours.is_suspect_with(theirs) {
+            self.send_heartbeat(core, io)?;
+        }
+        self.say(&Message::Pong(ours.to_answer()))
+    }
+
+    pub(super) fn on_socket_pong(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
+        let Some(theirs) = Report::of_answer(id) else {
+            return receive::control(core, io, self, (Kind::Pong, 0), &control::encode_ping(id));
+        };
+
+        let finding = self.watch.on_answer(theirs, core.config.keepalive.unwrap_or_default(), io.now);
+        core.publish_stuck(finding == Finding::Stuck);
+        if finding == Finding::Suspect { self.send_heartbeat(core, io) } else { Ok(()) }
+    }
+
+    fn send_heartbeat(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        let header = core.proto.header(Kind::Pong, 0);
+        self.control(core, io, header, &control::encode_ping(UNASKED))
+    }
+
+    /// Asking the card costs a request, so that waits until a report is due.
+    fn sampler<'a>(&self, io: &'a mut Io) -> impl FnOnce() -> Sample + use<'a> {
+        let eager = self.rendezvous_from.min(self.numbering.proto.in_flight_bytes());
+        let (ep, reads, longest) = (self.ep, self.reads.ended(), self.reads.longest().max(eager));
+        move || {
+            let Some(engine) = io.engine_of(ep) else { return Sample::default() };
+            let activity = Activity { reads, arrivals: engine.arrivals, empty_polls: engine.empty_polls };
+            Sample { activity, is_acknowledged: engine.worker.is_acknowledged(ep), longest }
+        }
+    }
+}
+
+impl ConnCore {
+    #[cold]
+    pub(super) fn publish_stuck(&self, is_stuck: bool) {
+        if self.shared.outage.publish_stuck(is_stuck) {
+            let text = if is_stuck { "a transfer over rdma is stuck" } else { "the transfer is no longer stuck" };
+            log!(info, peer = self.remote(), connection = ?self.key, "{text}");
+            self.wake_task();
+        }
+    }
+}
