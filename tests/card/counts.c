@@ -11,6 +11,7 @@ const char *const count_names[COUNT_KINDS] = {
     [PACKETS] = "sent_pkts",
     [SENDS] = "rdma_sends",
     [INLINE_SENDS] = "inline_sends",
+    [NOT_READY] = "receiver_not_ready",
     [READS] = "reads",
     [READ_BYTES] = "read_bytes",
     [WRITTEN_BYTES] = "written_bytes",

@@ -10,6 +10,7 @@ enum count {
     PACKETS,       // The packets of 4 KiB that all sends, reads and writes would take.
     SENDS,         // Posted sends.
     INLINE_SENDS,  // Those of them whose data was in the post itself.
+    NOT_READY,     // Those over RC for which the receiver had no buffer. On hardware, each waits for at least one RNR timeout.
     READS,         // RDMA reads that this side has posted.
     READ_BYTES,    // Their bytes.
     WRITTEN_BYTES, // The bytes of the RDMA writes that this side has posted.

@@ -16,6 +16,7 @@ mod hosts;
 mod keys;
 mod late;
 mod paths;
+mod queues;
 mod silent;
 mod stalls;
 mod store;
@@ -47,6 +48,7 @@ fn trials() -> Vec<Trial> {
         keys::trials(),
         late::trials(),
         paths::trials(),
+        queues::trials(),
         silent::trials(),
         stalls::trials(),
         stuck::trials(),
@@ -71,6 +73,7 @@ fn run(group: &str, case: &str) {
         "paths" => paths::run(case),
         "paths-client" => runtime.block_on(paths::run_client(case)),
         "paths-server" => runtime.block_on(paths::serve()),
+        "queues" => runtime.block_on(queues::run(case)),
         "stalls" => stalls::run(),
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),

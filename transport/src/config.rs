@@ -61,6 +61,14 @@ pub struct DispatcherConfig {
     /// The UCX transports that `auto://` may use. Default: [`Lanes::Rdma`]. With [`Lanes::All`], peers that have the
     /// cluster key can also use UCX's shared memory and TCP, and UCX opens its own ports on every interface.
     pub lanes: Lanes,
+    /// Gives the dispatcher short queues on RDMA cards, with which it pins about 10 MiB for each port. Default: no, which takes UCX's
+    /// long queues if the process can afford them. Sizes that are set in UCX's own variables win.
+    ///
+    /// This is for hosts with many small clients. A short queue holds 256 messages of up to 8 KiB from all connections together. If
+    /// more arrive before the dispatcher takes them, none is lost, but their senders wait for a millisecond or longer.
+    ///
+    /// Other dispatchers keep their queues. Memory that dispatchers of both kinds transfer counts twice against `ulimit -l`.
+    pub short_rdma_queues: bool,
     /// The cluster key. On `auto://`, only peers that have the same key may use UCX. Default: none, which reads the key
     /// from the file that `UCRPC_KEY_FILE` names, or from `~/.config/ucrpc/key`. On machines with an RDMA device, the
     /// latter is created on first use.
@@ -96,6 +104,7 @@ impl Default for DispatcherConfig {
             ucx: true,
             shared_memory: true,
             lanes: Lanes::default(),
+            short_rdma_queues: false,
             key: None,
             pool: PoolConfig::default(),
             turn_bytes: (1 << 20) + (64 << 10),

@@ -44,6 +44,7 @@ __setters! {
         ucx: bool,
         shared_memory: bool,
         lanes: Lanes,
+        short_rdma_queues: bool,
         pool: PoolConfig,
         turn_bytes: usize,
         turn_frames: usize,

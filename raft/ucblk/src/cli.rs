@@ -169,7 +169,9 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
 
 fn start(arguments: Arguments, adjust: Option<Adjust>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let dispatcher = LocalDispatcher::new(DispatcherConfig::default())?;
+    // A host runs an export for each of its volumes.
+    let is_client = !matches!(arguments.command, Command::Serve { .. });
+    let dispatcher = LocalDispatcher::new(DispatcherConfig::default().short_rdma_queues(is_client))?;
     let access = Access { dispatcher: Some(dispatcher.handle()), adjust, ..Access::new(&arguments.access)? };
     runtime.block_on(dispatcher.run_on_tokio(run(arguments, access)))?
 }

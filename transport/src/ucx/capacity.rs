@@ -17,7 +17,11 @@ use std::{
 use once_cell::race::OnceBox;
 use rustix::process::{Resource, getrlimit};
 
-use super::{conf, lanes, ports::States, queues::QueueSize};
+use super::{
+    conf, lanes,
+    ports::States,
+    queues::{QueueSize, Sizing},
+};
 use crate::{
     config::Lanes,
     memory::{cgroup, locked::Budget},
@@ -69,8 +73,12 @@ impl Capacity {
         }
     }
 
+    pub(super) fn sizing(self, ports: u64, wanted: QueueSize) -> Sizing {
+        Sizing { ports, affordable: self.queue_size(ports), wanted }
+    }
+
     /// Queues keep UCX's sizes only if a worker fits for each core and for each dispatcher of channels.
-    pub(super) fn queue_size(self, ports: u64) -> QueueSize {
+    fn queue_size(self, ports: u64) -> QueueSize {
         let workers = self.dispatchers();
         if self.locked < ports * ROOMY || self.memory_for_workers() < workers * ports * USUAL_WORKER {
             return QueueSize::Small;
@@ -82,9 +90,9 @@ impl Capacity {
         self.cores + self.cores.min(CHANNEL_DISPATCHERS)
     }
 
-    /// The lengths of RC's send queues for a worker with so many `ports`, of those that are `usable`.
-    pub(super) fn send_queues(self, root: &Path, usable: u64, ports: u64, buffers: Buffers) -> Lengths {
-        let is_large = self.queue_size(usable) == QueueSize::Usual && lanes::has_only_mlx5(root);
+    /// The lengths of RC's send queues for a worker with so many `ports`.
+    pub(super) fn send_queues(self, root: &Path, size: QueueSize, ports: u64, buffers: Buffers) -> Lengths {
+        let is_large = size == QueueSize::Usual && lanes::has_only_mlx5(root);
         Lengths::choose(Resources {
             locked: (self.locked != u64::MAX).then(|| self.locked / ports),
             dispatchers: self.dispatchers().min(self.locked / 2 / (ports * SMALL_WORKER)),

@@ -9,7 +9,7 @@ use std::{
 
 use ucx_sys as sys;
 
-use super::{Context, lanes};
+use super::{Context, lanes, queues::QueueSize};
 use crate::{config::Lanes, error::FallbackReason};
 
 /// A setting of UCX for which this crate has a default.
@@ -83,7 +83,10 @@ pub struct UcxReport {
 /// Use this for diagnosis: it reads the library's file and opens the devices, which can take seconds. Loading UCX adds variables
 /// to the environment of the process, like the first connection over UCX does.
 pub fn ucx_report() -> UcxReport {
-    report(sys::load_for_own_contexts().map(library).map_err(lanes::not_loaded), Context::get(Lanes::All))
+    report(
+        sys::load_for_own_contexts().map(library).map_err(lanes::not_loaded),
+        Context::get(Lanes::All, QueueSize::Usual),
+    )
 }
 
 /// Reports the state of UCX without loading or starting it. `None` if nothing has used it yet, although it may work.

@@ -10,6 +10,7 @@ use std::{
 use super::{
     capacity,
     context::{Context, Scope},
+    queues::QueueSize,
     worker::Worker,
 };
 use crate::{error::FallbackReason, memory::locked::Use};
@@ -42,6 +43,7 @@ impl Start {
     /// The system has refused the thread.
     pub(crate) fn begin(
         scope: Scope,
+        queues: QueueSize,
         occasion: Occasion,
         instead_of: Option<&'static Context>,
         done: impl FnOnce() + Send + 'static,
@@ -53,7 +55,7 @@ impl Start {
                     "the process cannot afford another ucx worker: raise its limit on memory, or ulimit -n",
                 ));
             }
-            let context = Context::get(scope)?;
+            let context = Context::get(scope, queues)?;
             if instead_of.is_some_and(|old| std::ptr::eq(old, context)) {
                 return Err(failed("the rdma ports have changed while ucx started"));
             }
