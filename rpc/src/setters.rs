@@ -11,7 +11,6 @@ ucrpc_transport::__setters! {
     Backoff { first: Duration, max: Duration, jitter: f64, }
     BudgetConfig { per_call: f64, burst: u32, }
     StreamConfig {
-        window: u64,
         feedback_step: u64,
         max_message: usize,
         max_unconsumed: u64,

@@ -19,6 +19,8 @@ mod received;
 mod receiving;
 mod state;
 mod tunnel;
+mod window;
+mod window_ends;
 
 pub(crate) use self::backpressure::Backpressure;
 pub use self::batches::BatchControl;

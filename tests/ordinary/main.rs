@@ -22,6 +22,7 @@ mod registration;
 mod serving;
 mod sides;
 mod tunnel;
+mod windows;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -45,6 +46,7 @@ const CASES: &[&[Case]] = &[
     serving::CASES,
     sides::CASES,
     tunnel::CASES,
+    windows::CASES,
 ];
 
 /// Without `UCRPC_LONG`, the cases with these prefixes run over two combinations of transport and server only.

@@ -93,13 +93,13 @@ impl Arrived {
     }
 }
 
-struct Scene {
-    server: Arc<Server>,
+pub struct Scene {
+    pub server: Arc<Server>,
     calls: mpsc::UnboundedReceiver<Arrived>,
 }
 
 impl Scene {
-    fn start(over: &Over, server: ServerBuilder) -> Self {
+    pub fn start(over: &Over, server: ServerBuilder) -> Self {
         let (arrivals, calls) = mpsc::unbounded_channel();
         let service = Spawns(move |context, _| {
             let (reply, replied) = oneshot::channel();
@@ -118,7 +118,7 @@ impl Scene {
     }
 
     /// Returns the client's and the server's end.
-    async fn open(&mut self, channel: &Channel) -> (ByteStream, ByteStream) {
+    pub async fn open(&mut self, channel: &Channel) -> (ByteStream, ByteStream) {
         let (call, mut arrived) = self.call(channel).await;
         let served = arrived.accept();
         arrived.answer(b"");

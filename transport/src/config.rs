@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use ucrpc_proto::__private::{connection::Settings, silence::Timeouts};
+use ucrpc_proto::__private::{connection::Settings, header::Credit, silence::Timeouts};
 pub use ucrpc_proto::{Keepalive, Lanes};
 
 use crate::{ClusterKey, framing::Framer, memory::PoolConfig, plan::Planner, retry::Retry, tls::Tls};
@@ -131,7 +131,10 @@ pub(crate) struct Chosen {
     pub(crate) keepalive: bool,
     pub(crate) frame_timeout: bool,
     pub(crate) connect_timeout: bool,
+    pub(crate) window: bool,
 }
+
+pub(crate) const DEFAULT_WINDOW: Credit = Credit { messages: 1024, bytes: 16 << 20 };
 
 /// Configuration of a connection. Each side has its own. The two sides agree on common values in the handshake.
 ///
@@ -161,6 +164,8 @@ pub struct ConnectionConfig {
     ///
     /// For full throughput, it must be at least the bandwidth times the round-trip time. `credit_stalls` in the peer's
     /// statistics counts how often it had to wait.
+    ///
+    /// Unless this or `recv_window_frames` is set, both grow up to fourfold over TCP while the application keeps up with a long link.
     pub recv_window_bytes: u64,
     /// Time limit for opening a connection, over all addresses of the name and including the handshake. Also applies to
     /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s. Unless it is set,
@@ -294,6 +299,10 @@ impl ConnectionConfig {
         self.chosen().keepalive
     }
 
+    pub(crate) fn has_own_window(&self) -> bool {
+        self.chosen().window
+    }
+
     pub(crate) fn waits_as_socket(&self) -> bool {
         self.byte_stream && !self.outage_timeout.is_zero()
     }
@@ -306,6 +315,9 @@ impl ConnectionConfig {
             keepalive: by_setter.keepalive || self.keepalive != default.keepalive,
             frame_timeout: by_setter.frame_timeout || self.frame_timeout != default.frame_timeout,
             connect_timeout: by_setter.connect_timeout || self.connect_timeout != default.connect_timeout,
+            window: by_setter.window
+                || self.recv_window_frames != default.recv_window_frames
+                || self.recv_window_bytes != default.recv_window_bytes,
         }
     }
 
@@ -332,8 +344,8 @@ impl Default for ConnectionConfig {
             max_head: 4 << 20,
             send_queue_frames: 1024,
             send_queue_bytes: 16 << 20,
-            recv_window_frames: 1024,
-            recv_window_bytes: 16 << 20,
+            recv_window_frames: DEFAULT_WINDOW.messages,
+            recv_window_bytes: DEFAULT_WINDOW.bytes,
             connect_timeout: Timeouts::DEFAULT.connect,
             prove_timeout: Timeouts::DEFAULT.prove,
             keepalive: Some(Keepalive::default()),

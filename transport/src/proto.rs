@@ -7,6 +7,7 @@ pub mod batch;
 
 pub(crate) use ucrpc_proto::__private::{
     allowance, connection, direct, free, inline, outage, pause, pinning, places, rails, shares, silence, unfinished,
+    window,
 };
 
 pub mod auth {

@@ -61,8 +61,6 @@ __setters! {
         max_head: u32,
         send_queue_frames: u32,
         send_queue_bytes: u64,
-        recv_window_frames: u32,
-        recv_window_bytes: u64,
         prove_timeout: Duration,
         frame_progress: u64,
         linger: Duration,
@@ -93,6 +91,22 @@ impl DispatcherConfig {
 }
 
 impl ConnectionConfig {
+    /// Sets the field `recv_window_frames`. The window then does not grow.
+    #[must_use]
+    pub fn recv_window_frames(mut self, recv_window_frames: u32) -> Self {
+        self.recv_window_frames = recv_window_frames;
+        self.by_setter.window = true;
+        self
+    }
+
+    /// Sets the field `recv_window_bytes`. The window then does not grow.
+    #[must_use]
+    pub fn recv_window_bytes(mut self, recv_window_bytes: u64) -> Self {
+        self.recv_window_bytes = recv_window_bytes;
+        self.by_setter.window = true;
+        self
+    }
+
     /// Sets the field `connect_timeout`.
     #[must_use]
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {

@@ -269,6 +269,7 @@ impl StreamCore {
     /// Sends the reports that new messages have made due, and wakes the reader.
     #[inline]
     fn after_arrival(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>) {
+        state.windows.on_arrival();
         if let Some(feedback) = state.wire.poll_postponed_feedback() {
             self.tell(&mut state, &feedback);
         }
@@ -299,14 +300,14 @@ impl StreamCore {
             }
             StreamEvent::None if meta.kind == WINDOW => state.wire.note_window(meta),
             StreamEvent::None if meta.kind == PACK => state.peer_reads_packs = true,
-            StreamEvent::None => {}
+            StreamEvent::None => self.on_note(state, meta),
             StreamEvent::Response(bytes) => return Some(OpeningEnd::Response(self.clone(), bytes)),
             StreamEvent::Message(message) => {
                 state.received.push(message);
                 self.offer_packs(&mut state);
                 self.after_arrival(state);
             }
-            StreamEvent::Writable => wake(state),
+            StreamEvent::Writable => self.on_writable(state),
             StreamEvent::End(last) if state.serves => {
                 state.finish_receiving(StreamEnd::Said(last));
                 wake(state);

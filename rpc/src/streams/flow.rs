@@ -44,7 +44,9 @@ impl StreamCore {
         let message = state.received.pop()?;
         state.wire.consume(message.len());
         state.grants.note_taken();
+        state.windows.on_consumed(message.len());
         if let Some(feedback) = state.wire.poll_feedback() {
+            self.review_window(state);
             self.tell(state, &feedback);
         }
         self.grant(state);

@@ -1,9 +1,10 @@
 //! Whether the application reads the streams of a connection.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::{__private::window::Account, lock::Mutex};
 
 /// An application that takes no message for this long has stopped reading.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -16,6 +17,8 @@ pub(super) struct Reading {
     pub(super) taken: AtomicU64,
     /// What the frames that wait cost.
     pub(super) cost: AtomicU64,
+    /// What their windows have grown by.
+    pub(super) account: OnceLock<Arc<Account>>,
     /// The last value of `taken` that was looked at, and when it was new.
     seen: Mutex<(u64, Option<Instant>)>,
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
-use ucrpc_transport::__private::PerProcess;
+use ucrpc_transport::__private::{PerProcess, window::Reserve};
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
 use super::reading::Reading;
@@ -59,6 +59,8 @@ pub(super) struct Budget {
     /// The quota, unless one stream may have more.
     limit: AtomicU64,
     used: AtomicU64,
+    /// What windows may grow by.
+    pub(super) reserve: Arc<Reserve>,
     /// Streams that have ended are here too, for as long as their messages can be read.
     streams: Mutex<Slab<Weak<dyn Holder>>>,
     spared_until: Mutex<Option<Instant>>,
@@ -71,6 +73,7 @@ impl Budget {
             quota,
             limit,
             used: AtomicU64::new(0),
+            reserve: Reserve::beside(quota),
             streams: Mutex::default(),
             spared_until: Mutex::default(),
         })
@@ -96,13 +99,19 @@ impl Budget {
         self.used.load(Ordering::Relaxed) > self.quota / parts
     }
 
+    /// The used bytes that the reserve does not cover.
+    fn charged(&self) -> u64 {
+        self.used.load(Ordering::Relaxed).saturating_sub(self.reserve.headroom())
+    }
+
     pub(super) fn is_exceeded(&self) -> bool {
-        self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed)
+        let limit = self.limit.load(Ordering::Relaxed);
+        self.used.load(Ordering::Relaxed) > limit && self.charged() > limit
     }
 
     /// Returns true if the quota has room, not counting `exempt` bytes.
     pub(super) fn has_room_beside(&self, exempt: u64) -> bool {
-        self.used.load(Ordering::Relaxed).saturating_sub(exempt) < self.quota
+        self.charged().saturating_sub(exempt) < self.quota
     }
 
     /// Breaks the fullest streams of the connection that has the most, unless its readers make room. Other connections may exceed
@@ -110,7 +119,7 @@ impl Budget {
     #[cold]
     pub(super) fn make_room(&self) {
         let (now, limit) = (Instant::now(), self.limit.load(Ordering::Relaxed));
-        let can_wait = self.used.load(Ordering::Relaxed).saturating_sub(limit) <= limit / 8;
+        let can_wait = self.charged().saturating_sub(limit) <= limit / 8;
         if can_wait && self.spared_until.lock().is_some_and(|until| now < until) {
             return;
         }
@@ -305,8 +314,8 @@ mod tests {
     fn one_search_frees_its_part_of_the_limit_however_many_connections_share_it() {
         const COST: u64 = 1000;
         let quota = 10 * FREED_PART * COST;
-        let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(quota + COST));
-        let budget = Arc::new(Budget { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
+        let budget = Budget::new(quota, AtLimit::StreamsFail);
+        budget.used.store(quota + COST, Ordering::Relaxed);
         let stream = |_| Arc::new(Unread { cost: COST.into(), reading: Arc::default(), budget: budget.clone() });
         let streams: Vec<_> = (0..=quota / COST).map(stream).collect();
         for stream in &streams {

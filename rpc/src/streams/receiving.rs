@@ -22,6 +22,9 @@ impl StreamCore {
     #[inline]
     pub(crate) fn poll_next(self: &Arc<Self>, waiting: &mut Waiting, cx: &Context<'_>) -> Poll<Next> {
         let mut state = self.lock();
+        if state.received.len() == 0 {
+            state.windows.on_wait();
+        }
         if state.received.len() == 0 && !state.serves && state.poll_end(cx).is_pending() {
             let has_asked = std::mem::take(&mut state.has_asked);
             drop(state);

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::outbox::Outbox;
 use super::received::Received;
+use super::window_ends::Windows;
 use crate::wire::Grants;
 use crate::wire::stream::{Stream, StreamError};
 use crate::wire::tunnel::Passes;
@@ -64,6 +65,7 @@ pub(crate) struct StreamState {
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) passes: Passes,
+    pub(super) windows: Windows,
     pub(super) outbox: Outbox,
     /// The producer itself has sent a message since the reader last waited.
     pub(super) has_asked: bool,
@@ -86,6 +88,7 @@ impl StreamState {
             received: Received::default(),
             grants: Grants::default(),
             passes: Passes::default(),
+            windows: Windows::default(),
             outbox,
             has_asked: false,
             has_offered_packs: false,

@@ -10,6 +10,7 @@
 //!
 //! All of this begins when both sides have sent their settings.
 
+mod allowance;
 mod config;
 mod keepalive;
 pub(super) mod link;

@@ -20,6 +20,7 @@
 mod batches;
 mod config;
 mod frames;
+mod growth;
 #[cfg(test)]
 mod tests;
 
@@ -139,6 +140,7 @@ struct Peer {
 pub struct Stream {
     id: i64,
     config: StreamConfig,
+    grows: bool,
     phase: Phase,
     peer: Option<Peer>,
     /// Bytes of messages written, and how many of them the peer reported consumed.
@@ -150,6 +152,8 @@ pub struct Stream {
     received: u64,
     consumed: u64,
     reported: u64,
+    /// That of the configuration, and what the peer's window has grown by.
+    max_unconsumed: u64,
     /// The reader had caught up, and has postponed its report.
     owes_feedback: bool,
     /// The reader has a wide window, and has not announced it.
@@ -164,13 +168,16 @@ pub struct Stream {
 impl Stream {
     /// The side that opens a stream, with its own id `id`. [`Self::connect`] completes it.
     pub fn client(id: i64, mut config: StreamConfig) -> Self {
-        if config.max_unconsumed == StreamConfig::default().max_unconsumed {
+        let default = StreamConfig::default();
+        let grows = config.grows && config.window == default.window && config.max_unconsumed == default.max_unconsumed;
+        if config.max_unconsumed == default.max_unconsumed {
             let ahead = AHEAD.max(config.wide_window);
             config.max_unconsumed = config.max_unconsumed.max((config.max_message as u64).saturating_add(ahead));
         }
         Self {
             id,
             config,
+            grows,
             phase: Phase::Opening,
             peer: None,
             written: 0,
@@ -179,6 +186,7 @@ impl Stream {
             received: 0,
             consumed: 0,
             reported: 0,
+            max_unconsumed: config.max_unconsumed,
             owes_feedback: false,
             owes_window: config.wide_window > 0,
             holds_feedback: false,
@@ -331,8 +339,8 @@ impl Stream {
     #[inline]
     pub(crate) fn count_received(&mut self, len: usize) -> Result<(), StreamError> {
         self.received += len as u64;
-        if self.unconsumed() > self.config.max_unconsumed {
-            return Err(StreamError::TooFarAhead { limit: self.config.max_unconsumed });
+        if self.unconsumed() > self.max_unconsumed {
+            return Err(StreamError::TooFarAhead { limit: self.max_unconsumed });
         }
         Ok(())
     }
@@ -435,6 +443,12 @@ impl Stream {
         let peer = self.peer.filter(|peer| peer.reads && self.phase == Phase::Open)?;
         let fits = len <= self.config.max_message.min(self.config.max_segment) && (len == 0 || self.has_room());
         fits.then(|| self.count_written(peer, len))
+    }
+
+    /// Counts a pack whose messages had [room](Self::room_with_frames_of). It must leave even if the window has shrunk since.
+    pub(crate) fn write_pack(&mut self, len: usize) -> Option<StreamFrameMeta> {
+        let peer = self.peer.filter(|_| self.phase == Phase::Open)?;
+        Some(self.count_written(peer, len))
     }
 
     #[inline]

@@ -2,6 +2,8 @@
 //!
 //! Each has one number, and names no source. So an earlier release ignores it, and does not answer.
 
+use ucrpc_transport::__private::window::Note;
+
 use super::{StreamFrameKind, StreamFrameMeta};
 
 /// The stream id of the frames that concern the whole connection.
@@ -10,6 +12,10 @@ pub(crate) const CONNECTION: i64 = 0;
 /// The values of `frame_type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Control {
+    /// The three [`Note`]s about the connection's credit. Streams outside the tunnel use them for their windows.
+    Limited = 100,
+    Resize = 101,
+    Resized = 102,
     /// The sender understands these frames, and reads with this stream window.
     Settings = 112,
     /// 1 if streams may use their whole window, and 0 if only its narrow part.
@@ -29,11 +35,37 @@ pub(crate) enum Control {
 
 impl Control {
     /// In the order in which they leave. `Wide` must not follow the `Refund` that it restricts.
-    pub(crate) const OF_CONNECTION: [Self; 6] =
-        [Self::Settings, Self::Wide, Self::Spent, Self::Refund, Self::Ping, Self::Pong];
+    pub(crate) const OF_CONNECTION: [Self; 9] = [
+        Self::Settings,
+        Self::Wide,
+        Self::Spent,
+        Self::Refund,
+        Self::Ping,
+        Self::Pong,
+        Self::Limited,
+        Self::Resize,
+        Self::Resized,
+    ];
 
     pub(crate) fn index(self) -> usize {
-        self as usize - Self::Settings as usize
+        Self::OF_CONNECTION.into_iter().take_while(|control| *control != self).count()
+    }
+
+    pub(crate) fn from_note(note: Note) -> (Self, u64) {
+        match note {
+            Note::Limited => (Self::Limited, 0),
+            Note::Resize(scale) => (Self::Resize, scale),
+            Note::Resized => (Self::Resized, 0),
+        }
+    }
+
+    pub(crate) fn note(self, number: u64) -> Option<Note> {
+        match self {
+            Self::Limited => Some(Note::Limited),
+            Self::Resize => Some(Note::Resize(number)),
+            Self::Resized => Some(Note::Resized),
+            _ => None,
+        }
     }
 
     pub(crate) fn to(self, stream: i64, number: u64) -> StreamFrameMeta {

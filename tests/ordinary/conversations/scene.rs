@@ -38,9 +38,9 @@ impl AsRef<[u8]> for Counted {
 
 impl Windows {
     pub fn of_streams(self) -> StreamConfig {
-        let mut config = StreamConfig::default();
-        config.window = self.stream.unwrap_or(config.window);
-        config
+        // The model needs a window that does not grow.
+        let config = StreamConfig::default();
+        config.window(self.stream.unwrap_or(config.window))
     }
 
     fn of_connections(self) -> ConnectionConfig {

@@ -40,4 +40,5 @@ export! {
     spin
     unfinished
     wait
+    window
 }

@@ -183,6 +183,16 @@ impl<F> Connection<F> {
         Ok(self.recv.as_mut().map_or(Ok(()), |recv| recv.on_arrival(len))?)
     }
 
+    /// Accepts a multiple of the granted window. Only for a wire where frames can't overtake each other.
+    pub fn scale_window(&mut self, scale: u64) {
+        self.recv.iter_mut().for_each(|recv| recv.scale(scale));
+    }
+
+    /// The frames that have arrived, and whose credit was not returned.
+    pub fn outstanding(&self) -> Credit {
+        self.recv.as_ref().map(RecvCredit::outstanding).unwrap_or_default()
+    }
+
     /// Admits at most `most` frames of up to `max_len` bytes that may be delivered at once. Call [`Self::admit_taken`] next.
     #[inline]
     pub fn allowance(&self, most: u32, max_len: u64) -> Allowance {
@@ -459,6 +469,16 @@ impl Sending {
     /// Takes credit that the peer has returned.
     pub fn give(&mut self, credit: Credit) -> Result<()> {
         Ok(self.credit.as_mut().map_or(Ok(()), |mine| mine.give(credit))?)
+    }
+
+    /// The window of the peer's hello.
+    pub fn granted(&self) -> Option<Credit> {
+        self.credit.as_ref().map(SendCredit::granted)
+    }
+
+    /// Uses a multiple of that window.
+    pub fn scale_window(&mut self, scale: u64) {
+        self.credit.iter_mut().for_each(|credit| credit.scale(scale));
     }
 
     /// Bytes that were sent and whose credit the peer has not returned.

@@ -15,6 +15,7 @@
 //! limit. At most the window is in flight, or a quarter of it and one frame.
 //!
 //! Both sides compute the quarter from the same window, so that fraction is part of the protocol.
+//! If the window [grows](super::window), the quarter stays that of the hello.
 
 use super::header::Credit;
 
@@ -54,6 +55,7 @@ pub enum ProtocolViolation {
 /// The sender's half.
 #[derive(Clone, Debug)]
 pub struct SendCredit {
+    granted: Credit,
     window: Credit,
     in_flight: Credit,
     may_be_kept: Credit,
@@ -63,7 +65,7 @@ impl SendCredit {
     /// Starts with the window that the peer granted. At least 1 message and 1 byte are assumed.
     pub fn new(window: Credit) -> Self {
         let window = at_least_one(window);
-        Self { window, in_flight: Credit::default(), may_be_kept: share(window, HOLD_BACK_SHARE) }
+        Self { granted: window, window, in_flight: Credit::default(), may_be_kept: share(window, HOLD_BACK_SHARE) }
     }
 
     /// Takes credit for a frame of `bytes` (head and body). If there is not enough, returns `false` and changes
@@ -109,11 +111,22 @@ impl SendCredit {
     pub fn window(&self) -> Credit {
         self.window
     }
+
+    /// The window of the peer's hello.
+    pub(crate) fn granted(&self) -> Credit {
+        self.granted
+    }
+
+    /// Sets the window to a multiple of that.
+    pub(crate) fn scale(&mut self, scale: u64) {
+        self.window = times(self.granted, scale);
+    }
 }
 
 /// The receiver's half.
 #[derive(Clone, Debug)]
 pub struct RecvCredit {
+    granted: Credit,
     window: Credit,
     /// Frames that have arrived and whose credit was not returned.
     outstanding: Credit,
@@ -130,6 +143,7 @@ impl RecvCredit {
     pub fn new(granted: Credit) -> Self {
         let window = at_least_one(granted);
         Self {
+            granted: window,
             window,
             outstanding: Credit::default(),
             consumed: Credit::default(),
@@ -158,6 +172,15 @@ impl RecvCredit {
         self.outstanding.bytes = after;
         self.longest = longest;
         Ok(())
+    }
+
+    /// Sets the window to a multiple of the first one.
+    pub(crate) fn scale(&mut self, scale: u64) {
+        self.window = times(self.granted, scale);
+    }
+
+    pub(crate) fn outstanding(&self) -> Credit {
+        self.outstanding
     }
 
     /// What is left of the window.
@@ -225,6 +248,10 @@ impl RecvCredit {
 
 fn at_least_one(window: Credit) -> Credit {
     Credit { messages: window.messages.max(1), bytes: window.bytes.max(1) }
+}
+
+fn times(window: Credit, scale: u64) -> Credit {
+    Credit { messages: window.messages.saturating_mul(scale as u32), bytes: window.bytes.saturating_mul(scale) }
 }
 
 /// One part in `parts` of a window, but at least 1 message and 1 byte.

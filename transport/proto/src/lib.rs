@@ -20,6 +20,7 @@
 //! | `places` | how many proofs a server runs at once |
 //! | `connection` | the state of one connection: the four rules below, together |
 //! | `credit` | how much may be in flight |
+//! | `window` | how far a default window grows over TCP |
 //! | `allowance` | one check of credit and order for the frames that arrive together |
 //! | `order` | delivery in send order when frames complete out of order |
 //! | `liveness` | whether the peer still answers |
@@ -84,6 +85,7 @@ mod text;
 mod unfinished;
 mod violation;
 mod wait;
+mod window;
 
 pub use config::{Keepalive, Lanes};
 pub use error::{Error, ErrorKind, FallbackReason, Result};

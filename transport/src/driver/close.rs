@@ -109,7 +109,9 @@ impl Conn {
             // Shared memory returns the buffers that the peer has released meanwhile.
             return if matches!(link, Link::Shm(_)) { link.on_time(core, io) } else { Ok(()) };
         }
-        idle::offer_rest(core, io.now);
+        if !matches!(link, Link::Tcp(link) if link.has_grown()) {
+            idle::offer_rest(core, io.now);
+        }
         core.watch(&mut **link, io.now);
         link.on_time(core, io)?;
         if let Some(id) = core.proto.on_time(io.now, link.is_paused()) {

@@ -168,6 +168,12 @@ impl ConnCore {
         }
     }
 
+    /// How many frames and bytes the application has taken.
+    pub(crate) fn consumed(&mut self) -> (u64, u64) {
+        self.note_consumed();
+        self.known
+    }
+
     /// Notes that the peer has sent something, and so is alive. That may end a rest.
     #[inline]
     pub(crate) fn heard(&mut self, io: &mut Io) {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ucrpc_proto::__private::window::Reserve;
 
 use super::{
     LARGE, MESSAGE_AT, adopted,
@@ -39,6 +40,8 @@ pub struct PoolConfig {
     /// is for data that has arrived. To keep this promise, set at least four times the largest frame.
     ///
     /// Over RDMA, the frames of silent peers leave this quota for a second one of the same size. Their buffers may be a quarter larger.
+    ///
+    /// Over TCP, default windows may together grow by a quarter of this quota, which they do not take from it.
     pub receive_quota: u64,
     /// Bytes that may be in use for sending. Default: 1 GiB.
     pub send_quota: u64,
@@ -168,6 +171,11 @@ impl Pool {
         if bytes.len() >= LARGE {
             self.0.quota.dequeue(bytes.as_ptr());
         }
+    }
+
+    /// The budget for windows that grow.
+    pub(crate) fn reserve(&self) -> Arc<Reserve> {
+        self.0.quota.reserve.clone()
     }
 
     /// See [`Quota::set_aside`].

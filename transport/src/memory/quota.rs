@@ -6,9 +6,14 @@
 use std::{
     collections::BTreeMap,
     ops::Range,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
+
+use ucrpc_proto::__private::window::Reserve;
 
 use crate::lock::Mutex;
 
@@ -91,6 +96,8 @@ pub(super) struct Quota {
     queued: Mutex<BTreeMap<usize, (usize, Charge)>>,
     /// The bytes that silent peers have [set aside](super::aside).
     aside: AtomicU64,
+    /// What the windows of connections may grow by.
+    pub(super) reserve: Arc<Reserve>,
     refused: AtomicU64,
     /// How often a frame could not continue because other unfinished frames held the memory.
     crowded: AtomicU64,
@@ -102,7 +109,7 @@ pub(super) struct Quota {
 
 impl Quota {
     pub(super) fn new(receive: u64, send: u64) -> Self {
-        Self { limit: [receive, send], ..Self::default() }
+        Self { limit: [receive, send], reserve: Reserve::beside(receive), ..Self::default() }
     }
 
     pub(super) fn limit(&self, purpose: Purpose) -> u64 {
@@ -111,8 +118,11 @@ impl Quota {
 
     /// The most bytes that may be in use now. The buffers of silent peers are up to a quarter larger than their frames.
     fn ceiling(&self, purpose: Purpose) -> u64 {
-        let aside = if purpose == Purpose::Receive { self.aside.load(Relaxed) } else { 0 };
-        self.limit(purpose).saturating_add(aside + aside / 4)
+        if purpose != Purpose::Receive {
+            return self.limit(purpose);
+        }
+        let aside = self.aside.load(Relaxed);
+        self.limit(purpose).saturating_add(aside + aside / 4 + self.reserve.headroom())
     }
 
     /// Replaces `old` bytes of a silent peer by as many of the `new` ones as fit into their bound. Returns that number.

@@ -76,6 +76,11 @@ pub(crate) trait Direct: Send + Sync {
     /// Does the same for a frame without a body, which it copies. It has at most [`Shared::max_direct_copy`] bytes. With `more`, it
     /// waits for the frames that follow.
     fn copy(&self, shared: &Shared, head: &[u8], more: bool) -> Copied;
+
+    /// At least so many bytes have left the queue, and wait for a socket's link.
+    fn unsent(&self) -> u64 {
+        0
+    }
 }
 
 /// What [`Direct::copy`] has done with a frame.

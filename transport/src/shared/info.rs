@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
-use crate::{FallbackReason, retry::Route, shm, tls::TlsInfo};
+use crate::{FallbackReason, proto::window::Distance, retry::Route, shm, tls::TlsInfo};
 
 /// The transport that a connection uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,6 +103,13 @@ pub struct TcpAddresses {
 }
 
 impl ConnectionInfo {
+    /// `None` unless the connection runs over TCP.
+    pub(crate) fn distance(&self) -> Option<Distance> {
+        let peer = self.peer.filter(|_| matches!(self.transport, Transport::Tcp))?.ip();
+        let is_here = peer.to_canonical().is_loopback() || self.local.is_some_and(|local| local.ip() == peer);
+        Some(if is_here { Distance::SameHost } else { Distance::Network })
+    }
+
     /// Names the peer for a log or a page: by its address, or else by its process.
     pub fn remote(&self) -> String {
         match (self.peer, self.process.and_then(|process| process.pid)) {

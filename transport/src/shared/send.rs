@@ -8,6 +8,7 @@ use crate::{
     event::poller::Key,
     gather::LARGE,
     lock::{Mutex, MutexGuard},
+    os::TcpInfo,
     outcome::Completion,
     proto::{
         connection::Sending,
@@ -275,6 +276,11 @@ impl SendHalf {
         Ok(is_done && self.stream.flush().map_err(|e| Error::from_io("writing", &e))?)
     }
 
+    /// The bytes that wait in the writer and in the kernel.
+    pub(crate) fn unsent(&self) -> u64 {
+        self.writer.pending() + TcpInfo::of(&*self.stream).bytes_unsent()
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.writer.pending() == 0 && !self.numbering.is_stalled() && self.stream.is_flushed()
     }
@@ -320,6 +326,10 @@ impl Direct for Mutex<SendHalf> {
         }
         half.push_small(head, None);
         if is_first { Copied::First } else { Copied::Yes }
+    }
+
+    fn unsent(&self) -> u64 {
+        self.try_lock().map_or(0, |half| half.unsent())
     }
 }
 

@@ -31,6 +31,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: "cargo test -p ucrpc-proto --lib -- pinning::tests::a_server_that_keeps_nothing",
     },
     Mutation {
+        name: "growth-from-the-quota",
+        file: "transport/proto/src/window/reserve.rs",
+        from: "2 * self.lent.load(Relaxed)",
+        to: "0",
+        test: "cargo test --workspace --test ordinary -- tcp/growth_fails_no_stream",
+    },
+    Mutation {
         name: "lost-bell",
         file: "transport/src/shm/sides.rs",
         from: "pub(super) fn ring(&self) {",

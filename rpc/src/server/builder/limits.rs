@@ -86,7 +86,8 @@ impl ServerBuilder {
     }
 
     /// Sets the window of each [`Streaming`](crate::Streaming): how many bytes its writer may be ahead of its reader, plus one
-    /// message. A stream moves at most one window in each round trip. 0 counts as 1. Default: 2 MiB.
+    /// message. A stream moves at most one window in each round trip. 0 counts as 1. Default: 2 MiB, which grows up to 64 MiB over
+    /// TCP while the reader keeps up with a long link. A window that either side has set does not grow.
     ///
     /// A larger window needs [the channel's setting](crate::client::ChannelBuilder::stream_window) too. The smaller of the two then
     /// applies in both directions, from one round trip after the first message. A window below the default limits only what this

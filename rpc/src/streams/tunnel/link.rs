@@ -1,12 +1,15 @@
 //! The credit of a connection, in both directions.
 
+mod growth;
+
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore};
-use ucrpc_transport::{Dispatcher, Sender, lock::Mutex};
+use ucrpc_transport::{__private::window::Reader, Dispatcher, Sender, lock::Mutex};
 
+use super::allowance::Allowance;
 use super::config::TunnelConfig;
 use super::keepalive::Keepalive;
 use super::outlet::Outlet;
@@ -60,6 +63,9 @@ pub(crate) struct Link {
     windows: OnceLock<Windows>,
 
     credit: Semaphore,
+    allowance: Mutex<Allowance>,
+    /// A message has found no credit since the last refund.
+    has_waited: AtomicBool,
     /// The credit of the messages that have left, and how much of it the peer has refunded.
     spent: AtomicU64,
     refunded: AtomicU64,
@@ -80,6 +86,12 @@ pub(crate) struct Link {
 struct Ledger {
     /// The report that has had no refund.
     owed: Option<u64>,
+    /// The last one that has had one.
+    refunded: u64,
+    /// Decides the size of their credit, once they have asked for more.
+    policy: Option<Reader>,
+    /// The bytes that it has added.
+    grown: u64,
     is_narrow: bool,
     /// The cost of what has arrived without room since the last refund.
     overdraft: u64,
@@ -100,6 +112,8 @@ impl Link {
             has_announced: AtomicBool::new(false),
             windows: OnceLock::new(),
             credit: Semaphore::new(CREDIT as usize),
+            allowance: Mutex::new(Allowance::new(CREDIT)),
+            has_waited: AtomicBool::new(false),
             spent: AtomicU64::new(0),
             refunded: AtomicU64::new(0),
             reporting: Mutex::default(),
@@ -136,6 +150,7 @@ impl Link {
 
     /// Gives a new stream the windows of the two readers.
     pub(in crate::streams) fn configure(&self, stream: &mut StreamConfig) {
+        stream.grows = false;
         let Some(windows) = self.windows() else { return };
         stream.window = windows.wide;
         stream.wide_window = 0;
@@ -175,7 +190,10 @@ impl Link {
             }
             Control::Refund => {
                 let total = number.min(self.spent.load(SeqCst));
-                self.credit.add_permits(total.saturating_sub(self.refunded.fetch_max(total, SeqCst)) as usize);
+                self.on_refund(total.saturating_sub(self.refunded.fetch_max(total, SeqCst)), total);
+            }
+            Control::Limited | Control::Resize | Control::Resized => {
+                control.note(number).into_iter().for_each(|note| self.on_note(note));
             }
             Control::Ping => self.keepalive.on_ping(number, &self.config.runtime),
             Control::Pong => self.keepalive.on_pong(number),
@@ -191,6 +209,7 @@ impl Link {
 
     pub(super) async fn spend(self: &Arc<Self>, cost: u64) -> Option<Spending> {
         let price = cost.min(MAX_PRICE);
+        self.has_waited.store(true, SeqCst);
         self.credit.acquire_many(price as u32).await.ok()?.forget();
         Some(Spending { link: self.clone(), price })
     }
@@ -210,7 +229,7 @@ impl Link {
     pub(super) fn overdraw(&self, cost: u64) -> bool {
         let mut ledger = self.ledger.lock();
         ledger.overdraft += cost;
-        ledger.overdraft <= MAX_OVERDRAFT
+        ledger.overdraft <= MAX_OVERDRAFT + 2 * ledger.grown
     }
 
     /// The application has taken a message.
@@ -227,14 +246,17 @@ impl Link {
         if std::mem::replace(&mut ledger.is_narrow, is_narrow) != is_narrow {
             self.outlet.send(Control::Wide, (!is_narrow).into());
         }
+        let mut refund = 0;
         if let Some(spent) = ledger.owed.take_if(|_| self.has_room()) {
             ledger.overdraft = 0;
+            refund = spent.saturating_sub(std::mem::replace(&mut ledger.refunded, spent));
             self.outlet.send(Control::Refund, spent);
         }
+        self.review_credit(&mut ledger, refund);
 
         let is_holding_back = is_narrow || ledger.owed.is_some();
         self.is_holding_back.store(is_holding_back, SeqCst);
-        if is_holding_back && !std::mem::replace(&mut ledger.has_timer, true) {
+        if (is_holding_back || ledger.grown > 0) && !std::mem::replace(&mut ledger.has_timer, true) {
             drop(ledger);
             let this = Arc::downgrade(self);
             let dispatcher = self.outlet.sender.dispatcher();
@@ -244,9 +266,13 @@ impl Link {
 
     async fn review_later(this: Weak<Self>, dispatcher: Dispatcher) {
         dispatcher.sleep_until(Instant::now() + RETRY).await;
-        if let Some(this) = this.upgrade().filter(|this| this.outlet.sender.is_open()) {
+        let Some(this) = this.upgrade() else { return };
+        if this.outlet.sender.is_open() {
             this.ledger.lock().has_timer = false;
             this.review();
+        } else {
+            // The application may keep the link for long, and the reserve must not wait for that.
+            this.ledger.lock().policy = None;
         }
     }
 }

@@ -7,6 +7,9 @@ pub struct StreamConfig {
     /// How much this side may write before the peer consumes it. The last message may exceed the limit. 0 means no
     /// limit. Default: 2 MiB, like brpc. With a limit, a reader that is ucrpc's also keeps this side from being more than
     /// 65,536 messages ahead, however short they are.
+    ///
+    /// Unless either side sets this or [`Self::max_unconsumed`], the window grows up to 64 MiB over TCP while its reader keeps up
+    /// with a long link.
     pub window: u64,
     /// After how many consumed bytes a reader reports to the writer. Default: 256 KiB.
     pub feedback_step: u64,
@@ -21,12 +24,22 @@ pub struct StreamConfig {
     pub max_segment: usize,
     /// If it is not 0, this side announces it, and `window` grows to it as far as the peer has announced as much.
     pub(crate) wide_window: u64,
+    /// The program has not set the window, not even to its default.
+    pub(crate) grows: bool,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
 pub(super) const AHEAD: u64 = 4 << 20;
 
 impl StreamConfig {
+    /// Sets the field `window`, which then does not grow.
+    #[must_use]
+    pub fn window(mut self, window: u64) -> Self {
+        self.window = window;
+        self.grows = false;
+        self
+    }
+
     /// Allows messages of up to `bytes`, if that is more than the default.
     pub(crate) fn allow_messages(&mut self, bytes: usize) {
         self.max_message = bytes.max(Self::default().max_message);
@@ -36,6 +49,7 @@ impl StreamConfig {
     /// other would reset the stream at its `max_unconsumed`.
     pub(crate) fn offer_window(&mut self, bytes: u64) {
         let usual = Self::default().window;
+        self.grows = false;
         self.window = bytes.clamp(1, usual);
         self.wide_window = if bytes > usual { bytes } else { 0 };
     }
@@ -50,6 +64,7 @@ impl Default for StreamConfig {
             max_unconsumed: (16 << 20) + AHEAD,
             max_segment: 1 << 20,
             wide_window: 0,
+            grows: true,
         }
     }
 }

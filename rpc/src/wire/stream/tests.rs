@@ -75,3 +75,22 @@ fn an_invalid_window_brings_a_report_for_each_message() {
         assert_eq!(pair.reports, 10);
     }
 }
+
+#[test]
+fn a_writer_that_ignores_a_grown_window_gets_no_further_than_the_growth() {
+    let mut reader = Pair::new(1).reader;
+    reader.accept_scale(32);
+    reader.accept_scale(3);
+    assert_eq!(reader.count_received(24 << 20), Ok(()));
+    assert_eq!(reader.count_received(1), Err(StreamError::TooFarAhead { limit: 24 << 20 }));
+}
+
+#[test]
+fn a_pack_leaves_although_the_window_has_shrunk_meanwhile() {
+    let mut pair = Pair::new(200);
+    assert!(pair.write(150));
+    assert_eq!(pair.writer.room_with_frames_of(50), Some(50));
+
+    pair.writer.set_window(100);
+    assert!(pair.writer.write_pack(50).is_some() && !pair.write(1));
+}
