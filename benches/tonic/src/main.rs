@@ -6,17 +6,10 @@
 //! Under `cargo xtask card`, the sides that would use shared memory use verbs.
 
 mod client;
+mod proto;
 mod server;
+mod service;
 mod side;
-
-mod proto {
-    #![allow(missing_docs, unreachable_pub, clippy::pedantic, reason = "generated")]
-    tonic::include_proto!("load");
-
-    pub mod rewritten {
-        include!(concat!(env!("OUT_DIR"), "/rewritten/load.rs"));
-    }
-}
 
 use std::{
     env, io,
