@@ -7,10 +7,12 @@ use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
+pub use crate::side::force_flows;
 use crate::streaming::{ServedStream, Streaming};
 pub use crate::streams::BatchControl;
 pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
+pub use crate::wire::turn::check_turn;
 
 /// Returns true if the server has a pool of workers.
 pub fn has_workers(calls: &Calls) -> bool {

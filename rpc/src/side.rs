@@ -7,21 +7,28 @@
 //!
 //! A concurrent server offers one when it sees a large frame, and the client joins it with the offer's token. [`Sides`] has that
 //! protocol for both ends, [`Path`] chooses a connection for each frame of an outbox, and `docs/wire-format.md` has the bytes.
+//!
+//! Between hosts over TCP, side connections are also the [`flows`] that fill a network. Ordered servers, and ends with dispatchers of the
+//! program's own, get them only for that, and serve them on the dispatchers that they have.
+//!
 //! This layer imports neither the client nor the server.
 
 mod connection;
 mod control;
 mod dispatchers;
+mod flows;
 mod growth;
 mod idleness;
 mod pacing;
 mod path;
+mod route;
 mod set;
 mod tokens;
 mod traffic;
 
 pub(crate) use self::control::{is_control, reencode};
 pub(crate) use self::dispatchers::SideDispatchers;
+pub use self::flows::force_flows;
 pub(crate) use self::path::Path;
 pub(crate) use self::set::{Dial, Role, Sides};
 pub(crate) use self::tokens::Tokens;

@@ -44,6 +44,7 @@ mod segments;
 pub mod stream;
 mod strm;
 pub(crate) mod tunnel;
+pub(crate) mod turn;
 mod user_fields;
 
 #[doc(hidden)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use testkit::{certs::Authority, wait::eventually};
+use ucrpc::raw::__private::force_flows;
 use ucrpc::raw::PrpcFramer;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, Signal, Step, parse};
@@ -26,6 +27,7 @@ const FENCE: u32 = 5;
 const PASSED: u32 = 6;
 const STOP: u32 = 7;
 const ALIVE: u32 = 9;
+const FLOWS: u32 = 10;
 
 const MIB: usize = 1 << 20;
 
@@ -122,7 +124,7 @@ fn next(connection: &mut Connection) -> Option<Control> {
     let Ok(Step::Prpc(prpc)) = parse(&frame.head, &Limits::DEFAULT) else { panic!("{frame:?}") };
     let is_control = prpc.meta.response.is_none() && prpc.meta.correlation_id == 0;
     match is_control.then(|| Control::decode(&frame.head[prpc.layout.message_at()..]).unwrap()) {
-        Some(Control { kind: ALIVE, .. }) => next(connection),
+        Some(Control { kind: ALIVE | FLOWS, .. }) => next(connection),
         other => other,
     }
 }
@@ -327,4 +329,45 @@ fn a_server_cannot_make_a_client_open_more_than_four() {
         std::thread::sleep(Duration::from_millis(1));
         assert_eq!(flood(), 4);
     }
+}
+
+/// A main connection that has asked for so many flows, and the ones that it may have.
+fn with_flows(bed: &ConcurrentServer, count: u64) -> (Connection, Vec<Connection>) {
+    let (mut main, first) = bed.offered(ConnectionConfig::default());
+    main.blocking_send(Control { count, ..Control::of(FLOWS) }.frame()).unwrap();
+
+    let (mut first, mut flows) = (Some(first), Vec::new());
+    for _ in 0..count.min(16) {
+        let offer = first.take().unwrap_or_else(|| expect(&mut main, OFFER));
+        flows.push(bed.join(ConnectionConfig::default(), &offer.token));
+        expect(&mut main, JOINED);
+    }
+    is_silent(&mut main);
+    (main, flows)
+}
+
+/// A message for an unknown stream, whose turn has 283 bytes.
+fn in_turn(start: u64) -> Vec<u8> {
+    [b"STRM\0\0\0\x0f\0\0\0\x0e\xe1\x7f", &start.to_le_bytes()[..], b"\x08\x01\x18\x03!"].concat()
+}
+
+#[test]
+fn a_client_gets_sixteen_flows_and_loses_them_with_a_wrong_turn() {
+    if !is_alone() {
+        return;
+    }
+    force_flows(1);
+    let bed = ConcurrentServer::new(|server| server);
+
+    // The second turn is beyond the window, overlaps, is repeated, or has no other flow to wait for.
+    for (count, right, wrong) in [(u64::MAX, (64 << 20) - 283, 64 << 20), (2, 1000, 1282), (2, 0, 0), (1, 0, 284)] {
+        let (mut main, flows) = with_flows(&bed, count);
+        flows[0].blocking_send(in_turn(right)).unwrap();
+        flows[0].blocking_send(Control { count: 3, ..Control::of(FENCE) }.frame()).unwrap();
+        expect(&mut main, PASSED);
+
+        flows.last().unwrap().blocking_send(in_turn(wrong)).unwrap();
+        eventually("the server ends the connection", || main.try_recv().is_err());
+    }
+    bed.check_others();
 }

@@ -12,7 +12,7 @@ mod scene;
 mod service;
 
 use self::{generated::*, overtaking::*};
-use crate::case::{CONCURRENT_SHM, CONCURRENT_TCP, Case, EVERYWHERE, SPINNING_TCP, TCP, cases};
+use crate::case::{CONCURRENT_SHM, CONCURRENT_TCP, Case, EVERYWHERE, ON_RUNTIME, SPINNING_TCP, TCP, cases};
 
 pub const CASES: &[Case] = cases![
     a_message_to_an_ended_stream_does_not_cut_off_its_tail: &[CONCURRENT_TCP],
@@ -22,6 +22,7 @@ pub const CASES: &[Case] = cases![
     a_stream_whose_messages_become_small_returns_in_order: &[CONCURRENT_TCP],
     generated_conversations_agree_with_the_model: EVERYWHERE,
     generated_conversations_agree_with_the_model: &[SPINNING_TCP],
+    generated_conversations_keep_their_order_over_flows: &[TCP, CONCURRENT_TCP, ON_RUNTIME],
     generated_conversations_wait_for_grants: &[TCP, CONCURRENT_SHM],
     generated_conversations_agree_with_the_model_inside_tls: &[CONCURRENT_TCP],
 ];

@@ -1,15 +1,18 @@
 //! Side connections. A proxy holds, cuts and misleads them, so no case depends on how fast a transfer is.
 
+mod flows;
 pub mod life;
 pub mod proxy;
 pub mod scene;
 mod traffic;
 
-use self::{life::*, traffic::*};
-use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, VERBS, cases};
+use self::{flows::*, life::*, traffic::*};
+use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, TCP, VERBS, cases};
 
 /// Default dispatchers would share memory on `auto://`. So the scene uses `ucx://` in a guest, and UCX may use only its device.
 const RC: Over = Over { environment: &[("UCX_TLS", "rc_verbs,ud_verbs")], ..VERBS };
+
+const FEW_FLOWS: Over = Over { environment: &[("UCRPC_MAX_FLOWS", "6")], ..TCP };
 
 pub const CASES: &[Case] = cases![
     a_client_and_its_side_connection_are_one_peer: &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX, RC],
@@ -29,5 +32,11 @@ pub const CASES: &[Case] = cases![
     side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
     without_locked_memory_for_it_no_side_connection_opens: &[RC],
+    the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader: &[TCP],
+    a_flow_that_loses_a_message_fails_its_stream: &[TCP],
+    the_calls_of_an_ordered_server_take_no_flow: &[TCP],
+    a_stream_that_waits_for_the_network_tries_more_flows: &[TCP],
+    flows_keep_no_client_out_and_close_when_nobody_wants_them: &[TCP],
+    a_variable_limits_the_flows_of_a_process: &[FEW_FLOWS],
     busy_side_connections_get_more_threads: &[],
 ];

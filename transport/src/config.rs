@@ -86,7 +86,7 @@ pub struct DispatcherConfig {
     /// `wake_detector_hits`.
     pub detector: Duration,
     /// How many connections and handshakes may exist at once. Default: 65 536. At the limit, a new one replaces a
-    /// client that has sent nothing for a second, or is refused if there is none.
+    /// client that has sent nothing for a second, or is refused if there is none. The side connections of calls do not count.
     pub max_connections: usize,
     /// Lets callers that wait for an answer run the loop on their own threads. For the default dispatchers of channels.
     #[doc(hidden)]

@@ -383,7 +383,8 @@ impl ChannelBuilder {
             return Err(error);
         }
         let source = self.source()?;
-        let has_sides = self.place.is_none() && self.connections.is_none();
+        let has_sides = self.connections.is_none();
+        let has_own_place = self.place.is_some();
         let place = self.place.map_or_else(Place::channels, Ok)?;
         if let Some(policy) = self.wait_policy {
             place.set_wait_policy(policy);
@@ -405,6 +406,7 @@ impl ChannelBuilder {
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
         settings.connection = outage::prepare(settings.connection, settings.outage_timeout.unwrap_or_default());
         settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
+        settings.has_own_place = has_own_place;
         let inner = Arc::new(ChannelInner {
             timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),
             is_plain: settings.is_plain(),

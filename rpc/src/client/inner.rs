@@ -49,8 +49,10 @@ pub(super) struct ChannelInner {
 #[derive(Default)]
 pub(super) struct Settings {
     pub(super) connection: ConnectionConfig,
-    /// The same for side connections. `None` if the program has chosen its connections or dispatchers itself.
+    /// The same for side connections. `None` if the program has chosen its connections itself.
     pub(super) side_config: Option<Arc<ConnectionConfig>>,
+    /// The program has chosen the dispatchers, so side connections use those too.
+    pub(super) has_own_place: bool,
     pub(super) limits: Limits,
     pub(super) max_message: usize,
     pub(super) max_streams: usize,

@@ -97,7 +97,9 @@ impl Portable for Reader {
             self.read(frames, cx);
         }
         if let Some((number, on)) = self.conn.streams.sides.as_ref().and_then(|sides| sides.poll(cx)) {
-            self.conn.calls().move_large(LARGE);
+            if self.conn.streams.sides.as_ref().is_some_and(|sides| sides.may_reorder_calls()) {
+                self.conn.calls().move_large(LARGE);
+            }
             let conn = self.conn.clone();
             on.spawn_task(move || read_side(conn, number));
         }

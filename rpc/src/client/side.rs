@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::__private::as_side;
+use ucrpc_transport::__private::{as_side, connections};
 use ucrpc_transport::{Address, Connection, ConnectionConfig, ConnectionInfo, Dispatcher, Transport};
 
 use super::balance::Subchannel;
@@ -23,8 +23,15 @@ impl ChannelInner {
             return None;
         }
         let (subchannel, buffers, linger) = (subchannel.clone(), buffers.clone(), config.linger);
-        let dial: Dial = Box::new(move |main, on| dial(&subchannel, &config, &buffers, main, on));
-        Sides::new(main.sender(), Role::Client(SideDispatchers::of_channels().ok()?, dial), linger)
+        let dispatchers = if self.has_own_place { None } else { Some(SideDispatchers::of_channels().ok()?) };
+
+        let (own, place) = (dispatchers.clone(), self.place.clone());
+        let choose = move || match &own {
+            Some(own) => own.choose(),
+            None => place.all().iter().min_by_key(|dispatcher| connections(dispatcher)).cloned(),
+        };
+        let dial: Dial = Box::new(move |main| dial(&subchannel, &config, &buffers, main, &choose));
+        Sides::new(main.sender(), Role::Client(dispatchers, dial), linger)
     }
 }
 

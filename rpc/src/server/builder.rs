@@ -290,9 +290,12 @@ impl ServerBuilder {
         self.prepare_handlers()?;
         let spreads = self.is_concurrent && self.place.is_none();
         let place = self.place.map_or_else(Place::process, Ok)?;
-        self.inner.tokens = spreads.then(SideDispatchers::of_servers).transpose()?.map(Tokens::new);
+        let sides = spreads.then(SideDispatchers::of_servers).transpose()?;
+        let adopting = self.binds.iter().position(|bind| matches!(bind, Bind::Adopted(_)));
+        // An application that accepts by itself would not recognise a side connection.
+        let has_sides = spreads || (adopting.is_none() && self.inner.tunnel.is_none());
+        self.inner.tokens = has_sides.then(|| Tokens::new(sides.clone(), self.is_concurrent));
         self.inner.linger = self.listen.connection.linger;
-        let sides = self.inner.tokens.as_ref().map(|tokens| tokens.dispatchers.clone());
         let spread = sides.map(|sides| Spread::new(&place, sides, self.measure_latency));
         self.inner.spread.clone_from(&spread);
         if let Some(policy) = self.wait_policy.filter(|_| self.runtime.is_none()) {
@@ -313,7 +316,6 @@ impl ServerBuilder {
         let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
         self.listen.reuse_port |= self.reuse_port;
         let config = self.listen.connection(connection.tls(inner.tls.clone()));
-        let adopting = self.binds.iter().position(|bind| matches!(bind, Bind::Adopted(_)));
         // Bind all addresses before serving any.
         let listen = |bind: Bind| bind.listen(&place, config.clone());
         let listeners = self.binds.into_iter().map(listen).collect::<Result<Vec<_>, _>>()?;
@@ -322,6 +324,8 @@ impl ServerBuilder {
         }
         if let Some(spread) = &spread {
             listeners.iter().for_each(|listener| spread.include(listener));
+        } else if has_sides {
+            listeners.iter().for_each(ucrpc_transport::__private::flows::keep_sides);
         }
         crate::nested::prepare();
         watchdog::include(self.descriptors);

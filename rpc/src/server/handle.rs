@@ -257,7 +257,7 @@ async fn accept(monitor: Monitor, protocols: Protocols, mut ticket: Ticket, list
                 }
                 Poll::Ready(Ok(connection)) => {
                     let on = connection.dispatcher();
-                    if let Some(tokens) = server.tokens.clone().filter(|tokens| tokens.dispatchers.contains(&on)) {
+                    if let Some(tokens) = server.tokens.clone().filter(|tokens| tokens.expects_token(&connection)) {
                         on.clone().spawn_task(move || tokens.admit(connection, on));
                         continue;
                     }

@@ -5,14 +5,21 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Connection, Frame, SendError};
+use bytes::Bytes;
+use ucrpc_transport::__private::flows::Early;
+use ucrpc_transport::{Body, Connection, Frame, SendError};
 
 use super::control::Control;
+use super::flows::Meter;
+use crate::wire::turn::turn_of;
 
-/// Frames were lost, so the main connection must end. Nobody knows which calls they belonged to.
+/// A part of a frame below this length may keep a buffer alive that is many times as large.
+const SHORT: usize = 32 << 10;
+
+/// Frames were lost or are out of order, so the main connection must end. Nobody knows which calls they belonged to.
 pub(super) struct Lost;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +59,11 @@ pub(super) struct Side {
     received: u64,
     /// The sum of those two, and since when [`Self::keep_alive`] has seen no other.
     silence: Option<(u64, Instant)>,
+    pub(super) meter: Meter,
+    /// The end of the last turn that has arrived here.
+    last_turn: u64,
+    /// The reader, while frames of this connection wait for their turn.
+    pub(super) reader: Option<Waker>,
 }
 
 /// The control messages that wait to be sent.
@@ -61,13 +73,25 @@ impl Side {
     /// The client's end, whose token is on its way.
     pub(super) fn dialled(number: u64, connection: Connection, until: Instant) -> Self {
         let (sending, receiving) = (Sending::Joining { until }, Receiving::Joining);
-        Self { number, connection, has_joined: false, sending, receiving, sent: 0, received: 0, silence: None }
+        Self { has_joined: false, sending, receiving, ..Self::joined(number, connection) }
     }
 
     /// The server's end.
     pub(super) fn joined(number: u64, connection: Connection) -> Self {
         let (sending, receiving) = (Sending::Open, Receiving::Open);
-        Self { number, connection, has_joined: true, sending, receiving, sent: 0, received: 0, silence: None }
+        Self {
+            number,
+            connection,
+            has_joined: true,
+            sending,
+            receiving,
+            sent: 0,
+            received: 0,
+            silence: None,
+            meter: Meter::default(),
+            last_turn: 0,
+            reader: None,
+        }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -94,7 +118,11 @@ impl Side {
 
     /// Queues a frame on an open side connection. It never writes on this thread, which may serve small calls.
     pub(super) fn send(&mut self, frame: Frame) -> Result<(), SendError> {
-        self.connection.send_deferred(frame).inspect(|()| self.sent += 1)
+        let len = frame.len();
+        self.connection.send_deferred(frame)?;
+        self.sent += 1;
+        self.meter.on_sent(len);
+        Ok(())
     }
 
     /// Sends a frame if none has moved for this `interval`. Call it more often than that.
@@ -144,6 +172,10 @@ impl Side {
             Receiving::Draining { .. } | Receiving::Done => {}
             // The reader may be handling the last frame just now, so it confirms by itself.
             Receiving::Open => self.receiving = Receiving::Draining { expected },
+            // Frames may still wait for their turn.
+            Receiving::Broken if expected <= self.received && self.last_turn > 0 => {
+                self.receiving = Receiving::Draining { expected };
+            }
             Receiving::Joining | Receiving::Broken if expected <= self.received => self.confirm(unsent),
             Receiving::Joining | Receiving::Broken => return Err(Lost),
         }
@@ -161,18 +193,54 @@ impl Side {
         unsent.push_back(Control::Done { side: self.number });
     }
 
-    /// Takes the next frame. The caller must handle it before it calls this again.
-    pub(super) fn poll_frame(&mut self, unsent: &mut Unsent, cx: &mut Context<'_>) -> Poll<Result<Frame, Lost>> {
+    /// Takes the next frame that is due. The caller must handle it before it calls this again. Others wait among the `early` ones,
+    /// which an honest peer causes only if the connection `has_extra` flows.
+    pub(super) fn poll_frame(
+        &mut self,
+        early: &mut Early<Frame>,
+        has_extra: bool,
+        unsent: &mut Unsent,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Frame, Lost>> {
+        loop {
+            if let Some(frame) = early.take(self.number) {
+                return Poll::Ready(Ok(frame));
+            }
+            let has_early = self.last_turn > early.handled();
+            if has_early {
+                self.reader = Some(cx.waker().clone());
+            }
+
+            let frame = ready!(self.poll_arrival(has_early, unsent, cx))?;
+            let Some(turn) = turn_of(&frame.head) else { return Poll::Ready(Ok(frame)) };
+            let is_due = turn.start == early.handled();
+            let is_valid =
+                (is_due || has_extra) && turn.start >= self.last_turn && frame.len() <= turn.end - turn.start;
+            if !is_valid || !early.insert(self.number, turn, if is_due { frame } else { detach(frame) }) {
+                return Poll::Ready(Err(Lost));
+            }
+            self.last_turn = turn.end;
+        }
+    }
+
+    fn poll_arrival(
+        &mut self,
+        has_early: bool,
+        unsent: &mut Unsent,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Frame, Lost>> {
         let next = match self.receiving {
             Receiving::Broken | Receiving::Done => return Poll::Pending,
             Receiving::Draining { expected } if expected <= self.received => {
-                self.confirm(unsent);
+                if !has_early {
+                    self.confirm(unsent);
+                }
                 return Poll::Pending;
             }
             Receiving::Joining => pin!(self.connection.closed()).poll(cx).map(Err),
             Receiving::Open | Receiving::Draining { .. } => self.connection.poll_recv(cx),
         };
-        match (std::task::ready!(next), self.receiving) {
+        match (ready!(next), self.receiving) {
             (Ok(frame), _) => {
                 self.received += 1;
                 Poll::Ready(Ok(frame))
@@ -190,4 +258,15 @@ impl Side {
             }
         }
     }
+}
+
+/// Makes a frame hold about as much memory as its turn counts.
+fn detach(Frame { head, body }: Frame) -> Frame {
+    let copy = |part: Bytes| if part.len() < SHORT { Bytes::copy_from_slice(&part) } else { part };
+    let body = match body {
+        Body::Bytes(bytes) => Body::Bytes(copy(bytes)),
+        Body::Buf(buf) => Body::Bytes(copy(buf.freeze())),
+        other => other,
+    };
+    Frame { head: copy(head), body }
 }

@@ -14,8 +14,8 @@ pub(super) type Token = [u8; 16];
 /// All but [`Self::Join`] and some fences travel on the main connection. The server numbers the side connections of each main one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Control {
-    /// The server invites the client to open a side connection.
-    Offer { side: u64, token: Token },
+    /// The server invites the client to open a side connection. An ordered server's is only for streams.
+    Offer { side: u64, token: Token, takes_calls: bool },
     /// The client's first frame on a side connection.
     Join { token: Token },
     /// The server has accepted the token.
@@ -32,6 +32,10 @@ pub(super) enum Control {
     Done { side: u64 },
     /// Shows proxies that its connection is in use.
     Alive,
+    /// The sender understands turns, and wants so many flows.
+    Flows(u64),
+    /// The frames of all turns before this number have been handled.
+    Handled(u64),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -60,7 +64,7 @@ impl Control {
     fn fields(self) -> Fields {
         let of = |kind, side, count, token: &[u8]| Fields { kind, side, count, token: Bytes::copy_from_slice(token) };
         match self {
-            Self::Offer { side, token } => of(1, side, 0, &token),
+            Self::Offer { side, token, takes_calls } => of(if takes_calls { 1 } else { 11 }, side, 0, &token),
             Self::Join { token } => of(2, 0, 0, &token),
             Self::Joined { side } => of(3, side, 0, &[]),
             Self::More => of(4, 0, 0, &[]),
@@ -69,6 +73,8 @@ impl Control {
             Self::Stop { side, sent } => of(7, side, sent, &[]),
             Self::Done { side } => of(8, side, 0, &[]),
             Self::Alive => of(9, 0, 0, &[]),
+            Self::Flows(count) => of(10, 0, count, &[]),
+            Self::Handled(count) => of(12, 0, count, &[]),
         }
     }
 
@@ -77,7 +83,7 @@ impl Control {
         let Fields { kind, side, count, token } = Fields::decode(message).ok()?;
         let token = Token::try_from(&token[..]).ok();
         Some(match kind {
-            1 => Self::Offer { side, token: token? },
+            1 | 11 => Self::Offer { side, token: token?, takes_calls: kind == 1 },
             2 => Self::Join { token: token? },
             3 => Self::Joined { side },
             4 => Self::More,
@@ -86,6 +92,8 @@ impl Control {
             7 => Self::Stop { side, sent: count },
             8 => Self::Done { side },
             9 => Self::Alive,
+            10 => Self::Flows(count),
+            12 => Self::Handled(count),
             _ => return None,
         })
     }
@@ -124,7 +132,9 @@ mod tests {
             let (side, count) = (random.u64(..), random.u64(..) >> random.u32(..64));
             let token = random.u128(..).to_le_bytes();
             let all = [
-                Control::Offer { side, token },
+                Control::Offer { side, token, takes_calls: random.bool() },
+                Control::Flows(count),
+                Control::Handled(count),
                 Control::Join { token },
                 Control::Joined { side },
                 Control::More,

@@ -13,7 +13,7 @@ use ucrpc_transport::{Dispatcher, DispatcherConfig, Result, Transport, WaitPolic
 
 use crate::place::{self, Place, Shared, of_this_process};
 
-/// The most side connections of one main connection. It is also the most dispatchers that a process's channels have.
+/// The most side connections that one main connection gets for busy threads. It is also the most dispatchers that a process's channels have.
 pub(super) const MAX_SIDES: usize = 4;
 
 pub(crate) struct SideDispatchers {

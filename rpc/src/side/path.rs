@@ -2,6 +2,7 @@
 //!
 //! Calls of a concurrent server are independent, so their large frames take any side connection. The frames of a stream must stay in
 //! order. So a stream changes its connection only when the peer has confirmed all that it has sent on the former one.
+//! Among several flows, its frames have turns instead, by which the peer restores their order.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Frame, SendError};
 
+use super::route::Route;
 use super::set::Sides;
 use super::{LARGE, LARGE_IN_STREAM};
 
@@ -20,24 +22,6 @@ pub(crate) struct Path {
     route: Route,
     /// When a large frame has last taken a side connection.
     large_at: Option<Instant>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
-    /// Any open side connection, or else the main one.
-    Unordered,
-    /// A stream on the main connection, and the bytes of its large frames.
-    Main { large: u64 },
-    /// A stream that waits until the peer has passed a fence.
-    Moving { side: u64, fence: u64 },
-    /// A stream on a side connection. If that stops, the stream waits for the peer's confirmation, and returns.
-    Side(u64),
-    /// A stream that waits until the peer has passed a fence on its side connection.
-    Returning { fence: u64 },
-}
-
-impl Route {
-    pub(super) const MAIN: Self = Self::Main { large: 0 };
 }
 
 impl Path {
@@ -77,11 +61,13 @@ impl Path {
         let is_large = frame.len() >= LARGE_IN_STREAM;
         self.sides.send(&mut self.route, frame)?;
 
-        let Route::Side(side) = self.route else { return Ok(()) };
+        if !matches!(self.route, Route::Side(_) | Route::Spread) {
+            return Ok(());
+        }
         if is_large {
             self.large_at = Some(Instant::now());
         } else if self.large_at.is_some_and(|at| at.elapsed() >= RETURN_AFTER) {
-            self.route = self.sides.return_stream(side).unwrap_or(self.route);
+            self.route = self.sides.return_stream(self.route).unwrap_or(self.route);
         }
         Ok(())
     }

@@ -3,17 +3,20 @@
 //! Any thread may send on them and read them. They open and close in the task that reads the main connection, which calls
 //! [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the server's table of tokens.
 
+mod flows;
 mod opening;
 mod outage;
 mod paced;
 mod sending;
 
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ucrpc_transport::__private::flows::{Early, MAX_FLOWS, Sending};
 use ucrpc_transport::__private::{Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
@@ -21,25 +24,28 @@ use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, 
 use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
+use super::flows::{Flows, are_possible};
 use super::growth::Usage;
 use super::idleness::Idleness;
 use super::pacing::{Pacing, Verdict};
+use super::route::Route;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
 use crate::alarm::Alarm;
 
-/// Opens another connection to the peer of the main one, on this dispatcher. `None` if the channel wants none now.
-pub(crate) type Dial =
-    Box<dyn Fn(&ConnectionInfo, &dyn Fn() -> Option<Dispatcher>) -> Option<Connection> + Send + Sync>;
+/// Opens another connection to the peer of the main one. `None` if the channel wants none now.
+pub(crate) type Dial = Box<dyn Fn(&ConnectionInfo) -> Option<Connection> + Send + Sync>;
 
 pub(crate) enum Role {
     Server(Arc<Tokens>),
-    Client(Arc<SideDispatchers>, Dial),
+    /// It has no dispatchers for side connections if the program has chosen its own.
+    Client(Option<Arc<SideDispatchers>>, Dial),
 }
 
 pub(crate) struct Sides {
     pub(crate) main: Sender,
     role: Role,
+    may_have_flows: bool,
     /// How long closing may take.
     linger: Duration,
     /// `None` until the first large frame or offer, so that other connections need no memory for it.
@@ -80,6 +86,8 @@ struct State {
     offer: Option<Offer>,
     /// The number of the last offer.
     offers: u64,
+    /// An offer has told a client that its server does not rely on the order of calls.
+    takes_calls: bool,
     /// A server should make an offer.
     is_wanted: bool,
     /// Attempts to open one that have failed in a row, and the earliest time for the next.
@@ -92,6 +100,8 @@ struct State {
     /// The last reading of the periodic review, and when the next is due.
     usage: Option<Usage>,
     review_at: Instant,
+    /// The last review has found no large frames for a long time.
+    is_idle: bool,
     /// When this side has last sent [`Control::Alive`].
     alive_at: Instant,
     alarm: Alarm,
@@ -99,20 +109,26 @@ struct State {
     /// The number of the last fence that this side has sent, and of the last that the peer has passed.
     fences: u64,
     passed: u64,
-    /// The side connection that the last fence has taken, if any.
-    fenced_side: Option<u64>,
+    /// The route of the last fence.
+    fenced: Route,
+    /// Set between hosts over TCP.
+    flows: Option<Flows>,
+    /// The turns of the frames that this side spreads, and the peer's frames that wait for theirs.
+    turns: Sending,
+    early: Early<Frame>,
     /// Outboxes and readers that wait for a control message, or for a side connection to open or end.
     waiters: Wakers,
 }
 
 impl State {
-    fn new() -> Box<Self> {
+    fn new(may_have_flows: bool) -> Box<Self> {
         let now = Instant::now();
         Box::new(Self {
             phase: Phase::Running,
             sides: Vec::new(),
             offer: None,
             offers: 0,
+            takes_calls: false,
             is_wanted: false,
             failures: 0,
             retry_at: now,
@@ -121,18 +137,47 @@ impl State {
             paced: None,
             usage: None,
             review_at: now,
+            is_idle: false,
             alive_at: now,
             alarm: Alarm::default(),
             unsent: Unsent::new(),
             fences: 0,
             passed: 0,
-            fenced_side: None,
+            fenced: Route::MAIN,
+            flows: may_have_flows.then(|| Flows::new(now)),
+            turns: Sending::default(),
+            early: Early::default(),
             waiters: Wakers::default(),
         })
     }
 
     fn side(&mut self, number: u64) -> Option<&mut Side> {
         self.sides.iter_mut().find(|side| side.number == number)
+    }
+
+    /// Queues a message that makes earlier ones of its kind needless, so a peer cannot make them pile up.
+    fn send_newest(&mut self, control: Control) {
+        self.unsent.retain(|unsent| discriminant(unsent) != discriminant(&control));
+        self.unsent.push_back(control);
+    }
+
+    fn needs_reviews(&self) -> bool {
+        !self.sides.is_empty() || (self.has_flows() && !self.is_idle)
+    }
+
+    /// Ends the turn of the frame that the reader of this side connection, or of all, has handled.
+    fn finish_turn(&mut self, only: Option<u64>) {
+        if !self.early.finish(only) {
+            return;
+        }
+        if let Some(handled) = self.early.poll_report() {
+            self.send_newest(Control::Handled(handled));
+        }
+
+        let elsewhere = self.early.due().filter(|due| only.is_some_and(|only| only != *due));
+        if let Some(reader) = elsewhere.and_then(|due| self.side(due)?.reader.take()) {
+            reader.wake();
+        }
     }
 
     fn stop_all(&mut self) {
@@ -152,14 +197,34 @@ fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
 impl Sides {
     /// `None` if the main connection's transport cannot have side connections.
     pub(crate) fn new(main: Sender, role: Role, linger: Duration) -> Option<Arc<Self>> {
-        let sides = Self { main, role, linger, state: Mutex::default(), task: Default::default() };
-        sides.dispatchers().serve(sides.main.transport()?).then(|| Arc::new(sides))
+        let may_have_flows = are_possible(main.info()?);
+        let sides = Self { main, role, may_have_flows, linger, state: Mutex::default(), task: Default::default() };
+        let transport = sides.main.transport()?;
+        sides.dispatchers().map_or(may_have_flows, |own| own.serve(transport)).then(|| Arc::new(sides))
     }
 
-    fn dispatchers(&self) -> &SideDispatchers {
+    fn new_state(&self) -> Box<State> {
+        State::new(self.may_have_flows)
+    }
+
+    /// Returns true if this side wants a side connection for any large frame, and not only to fill a network.
+    fn is_eager(&self) -> bool {
+        self.dispatchers().is_some()
+    }
+
+    pub(crate) fn is_ordered_server(&self) -> bool {
+        matches!(&self.role, Role::Server(tokens) if !tokens.takes_calls)
+    }
+
+    /// Returns true if a client knows that its server is concurrent.
+    pub(crate) fn may_reorder_calls(&self) -> bool {
+        self.state.lock().as_ref().is_some_and(|state| state.takes_calls)
+    }
+
+    fn dispatchers(&self) -> Option<&SideDispatchers> {
         match &self.role {
-            Role::Server(tokens) => &tokens.dispatchers,
-            Role::Client(dispatchers, _) => dispatchers,
+            Role::Server(tokens) => tokens.dispatchers.as_deref(),
+            Role::Client(dispatchers, _) => dispatchers.as_deref(),
         }
     }
 
@@ -186,16 +251,12 @@ impl Sides {
     pub(crate) fn on_control(&self, message: Bytes) {
         let Some(control) = Control::decode(message) else { return };
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         let mut result = Ok(());
         match control {
             Control::Offer { .. } | Control::Join { .. } | Control::More => self.on_opening(state, control),
             Control::Joined { side } => state.side(side).into_iter().for_each(Side::on_joined),
-            Control::Fence(number) => {
-                // The last answer says all, so a peer cannot make them pile up.
-                state.unsent.retain(|unsent| !matches!(unsent, Control::Passed(_)));
-                state.unsent.push_back(Control::Passed(number));
-            }
+            Control::Fence(number) => state.send_newest(Control::Passed(number)),
             Control::Passed(number) => state.passed = state.passed.max(number),
             Control::Stop { side, sent } => match state.sides.iter_mut().find(|own| own.number == side) {
                 Some(side) => result = side.on_stop(sent, &mut state.unsent),
@@ -203,6 +264,12 @@ impl Sides {
             },
             Control::Done { side } => state.side(side).into_iter().for_each(Side::on_done),
             Control::Alive => {}
+            Control::Flows(count) => {
+                if let Some(flows) = &mut state.flows {
+                    flows.heard = Some(count.min(MAX_FLOWS as u64) as usize);
+                }
+            }
+            Control::Handled(count) => state.turns.on_report(count),
         }
         wake_waiters(locked);
         result.unwrap_or_else(|lost| self.abort(lost));
@@ -223,8 +290,10 @@ impl Sides {
         let mut locked = self.state.lock();
         let Some(state) = locked.as_deref_mut() else { return Poll::Ready(None) };
         let (controls, mut next) = (state.unsent.len(), Poll::Ready(None));
+        state.finish_turn(only);
+        let has_extra = state.flows.as_ref().is_some_and(|flows| !flows.places.is_empty());
         for (at, side) in state.sides.iter_mut().enumerate().filter(|(_, side)| only.is_none_or(|n| n == side.number)) {
-            next = side.poll_frame(&mut state.unsent, cx).map(|frame| Some((at, frame)));
+            next = side.poll_frame(&mut state.early, has_extra, &mut state.unsent, cx).map(|frame| Some((at, frame)));
             if next.is_ready() {
                 break;
             }
@@ -272,11 +341,12 @@ impl Sides {
         // Waiters are woken at each review too, so that the wakers of tasks that have gone do not pile up.
         let wakes = !over.is_empty() || (!state.sides.is_empty() && now >= state.review_at);
         self.review(state, now);
+        self.adjust_flows(state, now);
         let count = state.sides.len();
         let retry_at = self.open(state, now);
         let dialled = state.sides.get(count).map(|side| (side.number, side.connection.dispatcher()));
         while !self.send_controls(state) && self.main.poll_ready(cx).is_ready() {}
-        let review_at = (!state.sides.is_empty()).then_some(state.review_at);
+        let review_at = state.needs_reviews().then_some(state.review_at);
         let closes_at = match state.phase {
             Phase::Closing { until } => Some(until),
             Phase::Running | Phase::Ended => None,
@@ -337,11 +407,14 @@ impl Sides {
         state.phase = Phase::Ended;
         state.alarm = Alarm::default();
         state.paced = None;
+        state.flows = None;
+        let early = std::mem::take(&mut state.early);
         self.drop_offer(state);
         let sides = std::mem::take(&mut state.sides);
         self.count_closed(sides.len());
         wake_waiters(locked);
         sides.iter().for_each(|side| side.connection.abort());
+        drop(early);
     }
 
     fn count_closed(&self, count: usize) {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use ucrpc_transport::__private::flows::is_marked;
 use ucrpc_transport::{Certificate, Connection, ConnectionInfo, Dispatcher, lock::Mutex};
 
 use super::control::{Control, Token};
@@ -26,7 +27,10 @@ pub(super) trait MainConnection: Send + Sync {
 }
 
 pub(crate) struct Tokens {
-    pub(crate) dispatchers: Arc<SideDispatchers>,
+    /// `None` if side connections stay on the dispatchers of the main ones.
+    pub(crate) dispatchers: Option<Arc<SideDispatchers>>,
+    /// The server is concurrent.
+    pub(super) takes_calls: bool,
     /// Its hash function has a secret key, so the time of a lookup says nothing about the tokens.
     offered: Mutex<HashMap<Token, Weak<dyn MainConnection>>>,
     /// The side connections that are open.
@@ -36,8 +40,22 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub(crate) fn new(dispatchers: Arc<SideDispatchers>) -> Arc<Self> {
-        Arc::new(Self { dispatchers, offered: Mutex::default(), open: AtomicU64::new(0), refused: AtomicU64::new(0) })
+    pub(crate) fn new(dispatchers: Option<Arc<SideDispatchers>>, takes_calls: bool) -> Arc<Self> {
+        Arc::new(Self {
+            dispatchers,
+            takes_calls,
+            offered: Mutex::default(),
+            open: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+        })
+    }
+
+    /// Returns true if a new connection has come as a side connection.
+    pub(crate) fn expects_token(&self, connection: &Connection) -> bool {
+        match &self.dispatchers {
+            Some(own) => own.contains(&connection.dispatcher()),
+            None => is_marked(&connection.sender()),
+        }
     }
 
     pub(crate) fn open(&self) -> u64 {

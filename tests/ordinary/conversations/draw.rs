@@ -169,7 +169,7 @@ prop_compose! {
             // A frame that takes the wrong connection then overtakes those before it.
             side = Delay { up: main.up + 2, down: main.down + 2 };
         }
-        Round { conversations, delays: Delays { main, side }, hangs, trouble, trouble_at }
+        Round { conversations, delays: Delays { main, side, lag: 0 }, hangs, trouble, trouble_at }
     }
 }
 
@@ -203,6 +203,7 @@ prop_compose! {
     ) -> Settings {
         Settings {
             limit, blocking, first_side, client_windows, server_windows, is_native, is_combined, pushes_streams, has_long_queues,
+            flows: 0,
         }
     }
 }
@@ -226,6 +227,31 @@ prop_compose! {
             }
         }
         Session { settings, rounds }
+    }
+}
+
+fn trouble_of_flows() -> impl Strategy<Value = Option<Trouble>> {
+    prop_oneof![2 => Just(None), 1 => Just(Some(Trouble::CutFlow)), 2 => (1..8_usize).prop_map(|count| Some(Trouble::Flows(count)))]
+}
+
+prop_compose! {
+    /// A session whose streams spread over flows, which lag, break, close and return.
+    pub fn session_with_flows()(
+        mut session in session(true),
+        flows in select(&[2, 3, 5, 16][..]),
+        changes in vec((select(&[0, 2, 6][..]), trouble_of_flows()), 5),
+    ) -> Session {
+        session.settings.flows = flows;
+        for (round, (lag, trouble)) in session.rounds.iter_mut().zip(changes) {
+            round.delays.lag = lag;
+            round.trouble = round.trouble.or(trouble);
+
+            let streams = round.conversations.iter_mut().filter(|(it, _)| it.kind != Kind::Call && it.pause.is_none());
+            for (stream, _) in streams {
+                stream.messages.splice(..0, [FOR_SIDE, FOR_SIDE]);
+            }
+        }
+        session
     }
 }
 

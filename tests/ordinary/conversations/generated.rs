@@ -8,7 +8,7 @@ use testkit::{certs::Authority, scale::scaled};
 use tokio::runtime::Handle;
 use ucrpc::Tls;
 
-use super::draw::{lagging_session, session};
+use super::draw::{lagging_session, session, session_with_flows};
 use super::plan::Session;
 use super::round::Harm;
 use super::scene::{PlannedPair, has_sides};
@@ -67,4 +67,8 @@ pub async fn generated_conversations_agree_with_the_model_inside_tls(over: &'sta
 
 pub async fn generated_conversations_wait_for_grants(over: &'static Over) {
     tokio::task::block_in_place(|| run_drawn(over, None, &lagging_session(), scaled(2, 12)));
+}
+
+pub async fn generated_conversations_keep_their_order_over_flows(over: &'static Over) {
+    tokio::task::block_in_place(|| run_drawn(over, None, &session_with_flows(), scaled(4, 120)));
 }

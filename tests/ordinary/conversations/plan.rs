@@ -28,6 +28,8 @@ pub struct Settings {
     pub pushes_streams: bool,
     /// Senders queue enough messages to fill packs.
     pub has_long_queues: bool,
+    /// Unless this is 0, the connection counts as one between hosts, and each round begins with so many flows.
+    pub flows: usize,
 }
 
 impl Settings {
@@ -79,6 +81,9 @@ pub enum Trouble {
     /// The proxy closes connections, and loses what is on its way. It has no part in those over shared memory.
     CutMain,
     CutSides,
+    CutFlow,
+    /// Both ends want so many flows, so that some close in good order, or more open.
+    Flows(usize),
     /// Descriptors are scarce, and the round is repeated until the side connections have closed in good order.
     Scarcity,
 }

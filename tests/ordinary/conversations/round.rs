@@ -16,7 +16,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use testkit::wait::{Wait, holds};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use ucrpc::Server;
+use ucrpc::{Server, raw::__private::force_flows};
 
 use super::model::Model;
 use super::party::Party;
@@ -119,9 +119,9 @@ async fn until_empty(scene: &PlannedPair) {
 impl Round {
     pub fn harm(&self) -> Harm {
         match self.trouble {
-            None | Some(Trouble::Scarcity) => Harm::None,
+            None | Some(Trouble::Scarcity | Trouble::Flows(_)) => Harm::None,
             Some(Trouble::Stop { .. } | Trouble::Restart { .. }) => Harm::Replaced,
-            Some(Trouble::CutMain | Trouble::CutSides) => Harm::Broken,
+            Some(Trouble::CutMain | Trouble::CutSides | Trouble::CutFlow) => Harm::Broken,
         }
     }
 
@@ -172,6 +172,8 @@ impl Round {
             }
             Trouble::CutMain => scene.proxy.cut_mains.notify_waiters(),
             Trouble::CutSides => scene.proxy.cut.notify_waiters(),
+            Trouble::CutFlow => scene.proxy.cut_one.notify_one(),
+            Trouble::Flows(count) => force_flows(count),
             Trouble::Scarcity => {}
         }
         None

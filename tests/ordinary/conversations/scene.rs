@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::ready};
 use tokio::sync::oneshot;
+use ucrpc::raw::__private::force_flows;
 use ucrpc::raw::call::{CallOptions, Deadline, MethodName};
 use ucrpc::raw::streaming::StreamConfig;
 use ucrpc::raw::{__private::tunnel, client::RawCall, wire::MessageBuf};
@@ -117,10 +118,11 @@ impl PlannedPair {
         let has_workers = has_sides(over) || (settings.is_combined && over.name == ON_RUNTIME.name);
         settings.blocking.take_if(|_| !has_workers);
 
+        force_flows(settings.flows);
         let service = Service::new(settings);
         let server = serve(over, tls, settings, service.clone());
         let proxy = Proxy::start(port(&server)).await;
-        let is_misled = has_sides(over) && settings.first_side == FirstSide::IsRefused;
+        let is_misled = (has_sides(over) || settings.flows > 0) && settings.first_side == FirstSide::IsRefused;
         let stranger = is_misled.then(|| serve(over, tls, settings, Service::default()));
         proxy.sides_to.store(port(stranger.as_ref().unwrap_or(&server)), SeqCst);
 
@@ -155,15 +157,20 @@ impl PlannedPair {
         server
     }
 
-    /// Waits until calls take the fastest transport, and a concurrent server has a side connection.
+    /// Waits until calls take the fastest transport, and the side connections are open.
     pub async fn recover(&mut self) {
         self.stranger = None;
         self.proxy.sides_to.store(port(&self.server), SeqCst);
         *self.proxy.delays.lock().unwrap() = Delays::default();
 
         let began = Instant::now();
-        let lacks_side = || has_sides(self.over) && self.server.stats().side_connections == 0;
+        force_flows(self.settings.flows);
+        let sides = self.settings.flows.max(has_sides(self.over).into());
+        let lacks_side = || self.server.stats().side_connections < sides as u64;
         loop {
+            if lacks_side() && !has_sides(self.over) {
+                self.stream_large_message().await;
+            }
             // A large request follows those that are still on their way over the side connection.
             let echoed = echo(self.client.clone(), 0, if has_sides(self.over) { LARGE / 16 } else { 10 }).await;
             if echoed.is_ok() && !lacks_side() && self.client.caller().transports() == [self.over.transport] {
@@ -172,6 +179,15 @@ impl PlannedPair {
             assert!(began.elapsed() < PATIENCE, "the channel does not recover: {echoed:?}, {:?}", self.server.stats());
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Only that makes an ordered server offer flows. A connection that has just broken may lose it.
+    async fn stream_large_message(&self) {
+        let (index, server) = self.expect();
+        let Ok(mut client) = self.call(index, Kind::Bytes, 0, LONG, false).await else { return };
+        client.writer.send(content(0, LARGE / 16)).await;
+        server.await.unwrap().reader.next().await;
+        client.reader.next().await;
     }
 
     /// Lets both ends handle all that is on the main connection. The small frames also make the next large ones leave it.

@@ -23,6 +23,8 @@ pub struct Delay {
 pub struct Delays {
     pub main: Delay,
     pub side: Delay,
+    /// Every third side connection waits so many milliseconds longer.
+    pub lag: u64,
 }
 
 pub struct Proxy {
@@ -38,11 +40,15 @@ pub struct Proxy {
     pub delays: Mutex<Delays>,
     /// While this is true, side connections pass nothing but keep-alives.
     pub holds: watch::Sender<bool>,
+    /// That applies only to the side connections that come from this one on, counted from 0.
+    pub holds_from: AtomicUsize,
     /// How many directions of them have bytes that are held.
     pub held: AtomicUsize,
     /// Closes all side connections, and the same for main connections.
     pub cut: Notify,
     pub cut_mains: Notify,
+    /// Closes one side connection for each `notify_one`.
+    pub cut_one: Notify,
     closes: Notify,
 }
 
@@ -58,9 +64,11 @@ impl Proxy {
             on_sides: 0.into(),
             delays: Mutex::default(),
             holds: watch::Sender::new(false),
+            holds_from: 0.into(),
             held: 0.into(),
             cut: Notify::new(),
             cut_mains: Notify::new(),
+            cut_one: Notify::new(),
             closes: Notify::new(),
         });
         let own = proxy.clone();
@@ -91,7 +99,7 @@ impl Proxy {
         let mut first = [0; 4];
         client.read_exact(&mut first).await?;
         let is_side = first == *b"UCRS";
-        self.sides.fetch_add(is_side.into(), SeqCst);
+        let side = is_side.then(|| self.sides.fetch_add(1, SeqCst));
         let port = if is_side { &self.sides_to } else { &self.mains_to };
         let mut server = TcpStream::connect(("127.0.0.1", port.load(SeqCst))).await?;
         server.set_nodelay(true)?;
@@ -100,12 +108,13 @@ impl Proxy {
 
         let (from_client, to_client) = client.into_split();
         let (from_server, to_server) = server.into_split();
-        let up = self.copy(from_client, to_server, is_side, |delay| delay.up);
-        let down = self.copy(from_server, to_client, is_side, |delay| delay.down);
+        let up = self.copy(from_client, to_server, side, |delay| delay.up);
+        let down = self.copy(from_server, to_client, side, |delay| delay.down);
         let both = async { tokio::try_join!(up, down) };
         tokio::select! {
             copied = both => copied.map(drop),
             () = cut, if is_side => Ok(()),
+            () = self.cut_one.notified(), if is_side => Ok(()),
             () = cut_mains, if !is_side => Ok(()),
         }
     }
@@ -114,12 +123,13 @@ impl Proxy {
         &self,
         mut from: OwnedReadHalf,
         mut to: OwnedWriteHalf,
-        is_side: bool,
+        side: Option<usize>,
         direction: fn(Delay) -> u64,
     ) -> std::io::Result<()> {
+        let is_side = side.is_some();
         let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
-            if is_side && len > KEEP_ALIVE_LEN && *self.holds.borrow() {
+            if side >= Some(self.holds_from.load(SeqCst)) && len > KEEP_ALIVE_LEN && *self.holds.borrow() {
                 self.held.fetch_add(1, SeqCst);
                 _ = self.holds.subscribe().wait_for(|holds| !holds).await;
                 self.held.fetch_sub(1, SeqCst);
@@ -128,7 +138,8 @@ impl Proxy {
             passed.fetch_add(len, SeqCst);
 
             let delays = *self.delays.lock().unwrap();
-            let millis = direction(if is_side { delays.side } else { delays.main });
+            let lag = if side.is_some_and(|number| number % 3 == 1) { delays.lag } else { 0 };
+            let millis = lag + direction(if is_side { delays.side } else { delays.main });
             if millis > 0 {
                 tokio::time::sleep(Duration::from_millis(millis)).await;
             }

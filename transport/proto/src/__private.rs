@@ -17,6 +17,7 @@ export! {
     curve
     direct
     error
+    flows
     free
     header
     hello

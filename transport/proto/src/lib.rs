@@ -23,6 +23,7 @@
 //! | `window` | how far a default window grows over TCP |
 //! | `allowance` | one check of credit and order for the frames that arrive together |
 //! | `order` | delivery in send order when frames complete out of order |
+//! | `flows` | how many TCP connections carry large frames, and the order of those frames |
 //! | `liveness` | whether the peer still answers |
 //! | `lifecycle` | closing without losing what was sent |
 //! | `shares` | what each connection may hold of a UCX worker |
@@ -55,6 +56,7 @@ mod credit;
 mod curve;
 mod direct;
 mod error;
+mod flows;
 mod free;
 mod header;
 mod hello;

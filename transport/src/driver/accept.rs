@@ -299,8 +299,7 @@ impl Core {
         ahead: &[u8],
         placed: Placed,
     ) {
-        let is_full = self.conns.len() >= self.io.shared.config.max_connections;
-        if is_full && !self.end_idlest(1, |conn| conn.state.is_opening()) {
+        if self.is_full() && !self.end_idlest(1, |conn| conn.state.is_opening()) {
             let peer = stream.addresses().0.map(tracing::field::display);
             log!(
                 warn,

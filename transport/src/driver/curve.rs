@@ -120,7 +120,7 @@ impl Core {
         });
         // Dropping the request rejects it.
         let Some(shared) = shared else { return };
-        if shared.is_full() || self.conns.len() >= self.io.shared.config.max_connections {
+        if shared.is_full() || self.is_full() {
             return self.turn_away(worker, request);
         }
         shared.handshake_begins();

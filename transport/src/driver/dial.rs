@@ -27,7 +27,7 @@ pub(crate) fn policy(address: &Address) -> Policy {
 impl Core {
     /// Opens a connection.
     pub(crate) fn connect(&mut self, half: DriverHalf, address: Address, resolved: Vec<SocketAddr>) {
-        if self.conns.len() >= self.io.shared.config.max_connections {
+        if self.is_full() {
             let text = format!(
                 "the dispatcher has reached its limit of {} connections: raise `max_connections`",
                 self.conns.len()

@@ -5,7 +5,7 @@
 //! has not sent anything yet is idle, not slow. It is parked, and closed only if no other room can be found.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
@@ -35,6 +35,13 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 const SLACK: usize = 64;
 
 impl Core {
+    /// Returns true at `max_connections`. Side connections have limits of their own, and never take the place of another connection.
+    pub(crate) fn is_full(&self) -> bool {
+        let max = self.io.shared.config.max_connections;
+        let is_side = |conn: &&Conn| conn.core.config.is_side || conn.core.shared.has_joined.load(Relaxed);
+        self.conns.len() >= max && self.conns.len() - self.conns.values().filter(is_side).count() >= max
+    }
+
     /// Records a handshake that has just started on the accepting side.
     pub(crate) fn note_accepted(&mut self, key: Key) {
         if self.io.accepting.len() > SLACK + 2 * self.io.handshakes as usize {

@@ -17,6 +17,7 @@ mod field {
     pub(super) const BYTES_ACKED: usize = 120;
     pub(super) const SEGS_IN: usize = 140;
     pub(super) const NOTSENT_BYTES: usize = 144;
+    pub(super) const MIN_RTT: usize = 148;
     pub(super) const BYTES_SENT: usize = 200;
     pub(super) const BYTES_RETRANS: usize = 208;
     pub(super) const END: usize = 216;
@@ -51,6 +52,24 @@ impl TcpInfo {
     /// The socket has taken at least so many bytes that it has not sent yet.
     pub(crate) fn bytes_unsent(&self) -> u64 {
         self.u32(field::NOTSENT_BYTES).into()
+    }
+
+    /// The peer has acknowledged so many bytes.
+    pub(crate) fn bytes_acked(&self) -> Option<u64> {
+        self.counts_probes().then(|| self.u64(field::BYTES_ACKED))
+    }
+
+    /// The socket has taken at least so many bytes that the peer has not acknowledged.
+    pub(crate) fn bytes_held(&self) -> u64 {
+        self.bytes_unsent() + self.bytes_sent().saturating_sub(self.u64(field::BYTES_ACKED))
+    }
+
+    /// A round trip takes at least so long.
+    pub(crate) fn min_rtt(&self) -> Duration {
+        match self.u32(field::MIN_RTT) {
+            u32::MAX => Duration::ZERO,
+            micros => Duration::from_micros(micros.into()),
+        }
     }
 
     /// The socket has had at least so many retransmission timeouts in a row.

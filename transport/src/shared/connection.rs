@@ -135,6 +135,11 @@ pub(crate) struct Shared {
     pub(crate) outage: OutageState,
     /// The side connections of a server's connection, for monitoring.
     pub(crate) sides: crate::lock::Mutex<Vec<std::sync::Weak<Self>>>,
+    /// It has come as a side connection and stayed on its listener's dispatcher, and it has shown a valid token.
+    pub(crate) is_marked: AtomicBool,
+    pub(crate) has_joined: AtomicBool,
+    /// The socket of a connection over TCP, for asking the kernel about it.
+    pub(crate) tcp: OnceLock<std::sync::Weak<crate::tcp::Stream>>,
     /// Set before a connection opens on which RDMA cards read the bodies.
     pub(crate) card_reads: OnceLock<Box<CardReads>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
@@ -201,6 +206,9 @@ impl Shared {
             side_traffic: SideTraffic::default(),
             outage: OutageState::default(),
             sides: crate::lock::Mutex::default(),
+            is_marked: AtomicBool::new(false),
+            has_joined: AtomicBool::new(false),
+            tcp: OnceLock::new(),
             card_reads: OnceLock::new(),
             max_direct_copy: AtomicU32::new(0),
             direct: OnceLock::new(),

@@ -95,6 +95,8 @@ pub(crate) struct ListenerShared {
     /// The dispatcher for connections that can wait.
     pub(crate) background: OnceLock<Arc<dispatcher::Shared>>,
     pub(crate) choose_side_place: OnceLock<SidePlace>,
+    /// It takes side connections on its own dispatchers instead.
+    pub(crate) keeps_sides: AtomicBool,
     /// The dispatchers that have got side connections.
     side_places: Mutex<Vec<Arc<dispatcher::Shared>>>,
     placement: Placement,
@@ -134,6 +136,7 @@ impl ListenerShared {
             more_places: OnceLock::new(),
             background: OnceLock::new(),
             choose_side_place: OnceLock::new(),
+            keeps_sides: AtomicBool::new(false),
             side_places: Mutex::default(),
             placement,
             turn: AtomicUsize::new(0),

@@ -61,6 +61,17 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: late!("card --connectx", "no_fragment_"),
     },
     Mutation {
+        name: "overtaking-end",
+        file: "rpc/src/side/set/sending.rs",
+        from: "let numbered = ",
+        to: "use crate::wire::{Limits, Step, StreamFrameKind::{Close, End}, parse};
+             if matches!(parse(&head, &Limits::DEFAULT), Ok(Step::Strm(it)) if matches!(it.meta.kind, Close | End)) {
+                 return self.sides[at].send(Frame { head, body });
+             }
+             let numbered = ",
+        test: "cargo test --workspace --test ordinary -- generated_conversations_keep_their_order",
+    },
+    Mutation {
         name: "unconfirmed-read",
         file: "raft/ucblk/src/node/replica.rs",
         from: "self.confirm().await?;\n        let data",

@@ -3,7 +3,8 @@
 use super::{Evidence, Finding, is_no, is_yes};
 
 /// ucrpc's variables.
-const OURS: &[&str] = &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST", "UCRPC_WAIT"];
+const OURS: &[&str] =
+    &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST", "UCRPC_WAIT", "UCRPC_MAX_FLOWS"];
 
 /// Common variables of UCX, to find out what a misspelt one means.
 const KNOWN: &[&str] = &[

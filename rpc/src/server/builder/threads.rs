@@ -44,7 +44,7 @@ impl ServerBuilder {
     /// A side connection does not count in [`ServerStats::connections`](crate::server::ServerStats::connections) or in the lists of
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
     ///
-    /// Neither has a channel that sets `connections` or `on`, nor a process that is short of descriptors or locked
+    /// Neither has a channel that sets `connections`, nor a process that is short of descriptors or locked
     /// memory. A side connection goes to the same address and port, and joins with a token, so the authenticator does
     /// not run again. It cannot pass a proxy that ends TLS or reads the server's name from it. If a load balancer leads
     /// it to another server, the client tries again later.
@@ -52,6 +52,10 @@ impl ServerBuilder {
     /// A busy connection opens up to four, but at most half as many as there are cores. They close when they are idle.
     /// If one breaks, the calls go on, unless a frame was lost with it. While 64 MiB of large responses wait for a
     /// client, the server reads none of its requests.
+    ///
+    /// Between hosts over TCP, a connection takes up to 16 while that raises its rate, and each stream spreads over all of them. Only for
+    /// that purpose do ordered servers, and servers and channels with dispatchers of your choice, get side connections. Those run on the
+    /// dispatchers of the main connections, and an ordered server's carry only streams.
     pub fn concurrent(mut self, concurrent: bool) -> Self {
         self.is_concurrent = concurrent;
         self

@@ -13,7 +13,6 @@ use ucrpc_transport::{Connection, ConnectionInfo, Transport};
 use super::{Dial, Offer, Phase, Role, Sides, State, wake_waiters};
 use crate::side::connection::Side;
 use crate::side::control::{Control, Token};
-use crate::side::dispatchers::MAX_SIDES;
 use crate::side::growth::Usage;
 use crate::side::tokens::{MainConnection, Tokens};
 
@@ -47,12 +46,17 @@ impl State {
 impl Sides {
     /// Notes a large frame on the main connection of a server.
     pub(crate) fn note_large(&self, len: u64) {
-        self.note_large_at(self.state.lock().get_or_insert_with(State::new), len, Instant::now());
+        self.note_large_at(self.state.lock().get_or_insert_with(|| self.new_state()), len, Instant::now());
     }
 
     pub(super) fn note_large_at(&self, state: &mut State, len: u64, now: Instant) {
         state.idleness.note(len, now);
-        if matches!(self.role, Role::Server(_)) && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
+        let is_server = matches!(self.role, Role::Server(_));
+        if state.flows.as_ref().is_some_and(|flows| state.is_idle || (is_server && flows.told.is_none())) {
+            state.is_idle = false;
+            self.wake_task();
+        }
+        if is_server && self.is_eager() && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
             state.is_wanted = true;
             self.wake_task();
         }
@@ -60,9 +64,10 @@ impl Sides {
 
     pub(super) fn on_opening(&self, state: &mut State, control: Control) {
         match (control, &self.role) {
-            (Control::More, Role::Server(_)) => state.is_wanted = !state.sides.is_empty(),
-            (Control::Offer { side, token }, Role::Client(..)) if side > state.offers => {
+            (Control::More, Role::Server(_)) => state.want_thread(),
+            (Control::Offer { side, token, takes_calls }, Role::Client(..)) if side > state.offers => {
                 state.offers = side;
+                state.takes_calls = takes_calls;
                 state.offer = Some(Offer { side, token });
             }
             _ => {}
@@ -87,16 +92,24 @@ impl Sides {
     pub(super) fn open(self: &Arc<Self>, state: &mut State, now: Instant) -> Option<Instant> {
         let is_due = match self.role {
             Role::Server(_) => state.is_wanted && state.offer.is_none(),
-            Role::Client(..) => state.offer.is_some(),
+            Role::Client(..) => {
+                state.offer.is_some()
+                    && (self.is_eager() || state.flows.as_ref().is_some_and(|flows| flows.target() > 1))
+            }
         };
         // A peer that reads no control messages must not cause more of them.
-        if !is_due || state.phase != Phase::Running || state.sides.len() >= MAX_SIDES || !state.unsent.is_empty() {
+        if !is_due
+            || state.phase != Phase::Running
+            || state.sides.len() >= state.max_sides()
+            || !state.unsent.is_empty()
+        {
             return None;
         }
         if now < state.retry_at {
             return Some(state.retry_at);
         }
         let has_begun = descriptors_used() < OPENS_BELOW
+            && state.take_place()
             && match &self.role {
                 Role::Server(tokens) => self.offer(state, tokens).is_some(),
                 Role::Client(_, dial) => self.dial(state, dial, now).is_some(),
@@ -113,12 +126,12 @@ impl Sides {
         let token = tokens.issue(Arc::<Self>::downgrade(self))?;
         state.offers += 1;
         state.offer = Some(Offer { side: state.offers, token });
-        state.unsent.push_back(Control::Offer { side: state.offers, token });
+        state.unsent.push_back(Control::Offer { side: state.offers, token, takes_calls: tokens.takes_calls });
         Some(())
     }
 
     fn dial(&self, state: &mut State, dial: &Dial, now: Instant) -> Option<()> {
-        let connection = dial(self.main.info()?, &|| self.dispatchers().choose())?;
+        let connection = dial(self.main.info()?)?;
         let Offer { side, token } = state.offer.take()?;
         // If this fails, the connection has ended, and reading says so.
         _ = connection.send_deferred(Control::Join { token }.to_frame());
@@ -143,7 +156,7 @@ impl Sides {
 
     /// Closes side connections that are idle or take scarce descriptors, and asks for another one if that would help.
     pub(super) fn review(&self, state: &mut State, now: Instant) {
-        if state.sides.is_empty() || now < state.review_at {
+        if !state.needs_reviews() || now < state.review_at {
             return;
         }
         state.review_at = now + REVIEW;
@@ -151,23 +164,35 @@ impl Sides {
         self.review_outages(state);
         let is_server = matches!(self.role, Role::Server(_));
         let has_queued = self.main.queued().0 > 0 || state.sides.iter().any(|side| side.connection.queued().0 > 0);
-        let is_idle = state.idleness.is_idle(now) && !has_queued;
-        if (is_server && is_idle) || descriptors_used() > CLOSES_ABOVE {
+        state.is_idle = state.idleness.is_idle(now) && (!has_queued || state.sides.is_empty());
+        self.sample_flows(state, now);
+        if state.sides.is_empty() {
+            return;
+        }
+        if (is_server && state.is_idle) || descriptors_used() > CLOSES_ABOVE {
             return state.stop_all();
         }
+        self.review_threads(state, now);
+        self.keep_alive(state, has_queued, now);
+        if is_server {
+            self.keep_sides_alive(state, now);
+        }
+    }
+
+    fn review_threads(&self, state: &mut State, now: Instant) {
+        let Some(own) = self.dispatchers() else { return };
         let busy = state.sides.iter().map(|side| side.connection.dispatcher().busy_time().unwrap_or_default());
-        let (usage, own) = (Usage::new(now, busy), self.dispatchers());
+        let usage = Usage::new(now, busy);
         let is_busy = state.usage.replace(usage).is_some_and(|earlier| usage.wants_more(&earlier, own.cores));
         if is_busy
             && state.sides.len() < own.max_for_one()
             && state.sides.iter().all(Side::is_open)
             && state.unsent.is_empty()
         {
-            if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
-        }
-        self.keep_alive(state, has_queued, now);
-        if is_server {
-            self.keep_sides_alive(state, now);
+            match self.role {
+                Role::Server(_) => state.want_thread(),
+                Role::Client(..) => state.unsent.push_back(Control::More),
+            }
         }
     }
 

@@ -3,19 +3,30 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::__private::side_traffic;
+use ucrpc_transport::__private::{flows::poll_empty, side_traffic};
 use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
+use crate::side::connection::Side;
 use crate::side::control::Control;
 use crate::side::pacing::Verdict;
-use crate::side::path::Route;
+use crate::side::route::Route;
+use crate::wire::turn::with_turn;
+
+/// Several flows share a send queue of this size, but each gets [`MIN_QUEUE`]. So they need little more memory than one, and few frames
+/// are bound to a flow that turns out to be slow.
+const SHARED_QUEUE: u64 = 16 << 20;
+const MIN_QUEUE: u64 = 2 << 20;
 
 /// Where the next frame of a route goes.
 enum Next {
     Main,
     /// The side connection at this index.
     Side(usize),
+    /// The same, with a turn.
+    InTurn(usize),
+    /// Nowhere, until one of several flows has emptied its queue.
+    Full,
     /// Nowhere, until the peer has confirmed the frames before it.
     Wait,
 }
@@ -27,24 +38,49 @@ impl State {
         open.min_by_key(|(_, side)| (side.connection.queued().1, side.sent())).map(|(at, _)| at)
     }
 
+    /// The side connection for a frame that may take any. Among flows, the bytes in the kernel count too.
+    fn choose(&mut self) -> Next {
+        if !self.is_spread() {
+            return self.least_loaded().map_or(Next::Main, Next::Side);
+        }
+
+        let (limit, now) = (MIN_QUEUE.max(SHARED_QUEUE / self.open_count() as u64), Instant::now());
+        let with_room =
+            self.sides.iter_mut().enumerate().filter(|(_, side)| side.is_open() && side.connection.queued().1 < limit);
+        let loads = with_room.map(|(at, side)| (side.meter.backlog(&side.connection.sender(), now), side.sent(), at));
+        loads.min().map_or(Next::Full, |(.., at)| Next::Side(at))
+    }
+
+    /// Sends a frame with the next turn. An error returns it without one.
+    fn send_in_turn(&mut self, at: usize, Frame { head, body }: Frame) -> Result<(), SendError> {
+        let numbered = with_turn(&head, self.turns.start()).expect("the frames of streams leave room for a turn");
+        let frame = Frame { head: numbered, body };
+        let len = frame.len();
+        match self.sides[at].send(frame) {
+            Err(SendError::Full(frame)) => Err(SendError::Full(Frame { head, ..frame })),
+            Err(SendError::Closed(frame, error)) => Err(SendError::Closed(Frame { head, ..frame }, error)),
+            sent => sent.inspect(|()| self.turns.on_sent(len)),
+        }
+    }
+
     fn awaits(&self, fence: u64) -> bool {
         self.passed < fence && self.phase != Phase::Ended
     }
 
-    /// The number for a fence on this side connection, or on the main one. An answer also stands for all lower numbers, so there is
-    /// none while a fence is under way on another connection.
-    fn next_fence(&mut self, side: Option<u64>) -> Option<u64> {
-        if self.awaits(self.fences) && self.fenced_side != side {
+    /// The number for a fence on this route. An answer also stands for all lower numbers, so there is
+    /// none while a fence is under way on another route.
+    fn next_fence(&mut self, route: Route) -> Option<u64> {
+        if self.awaits(self.fences) && self.fenced != route {
             return None;
         }
-        self.fenced_side = side;
+        self.fenced = route;
         Some(self.fences + 1)
     }
 
     /// Advances a route as far as the peer's confirmations allow.
-    fn next(&self, route: &mut Route) -> Next {
+    fn next(&mut self, route: &mut Route) -> Next {
         match *route {
-            Route::Unordered => self.least_loaded().map_or(Next::Main, Next::Side),
+            Route::Unordered => self.choose(),
             Route::Main { .. } => Next::Main,
             Route::Moving { fence, .. } | Route::Returning { fence } if self.awaits(fence) => Next::Wait,
             Route::Returning { .. } => {
@@ -54,8 +90,24 @@ impl State {
             Route::Moving { side, .. } | Route::Side(side) => {
                 let at = self.sides.iter().position(|own| own.number == side && !own.is_delivered());
                 *route = at.map_or(Route::MAIN, |_| Route::Side(side));
-                at.map_or(Next::Main, |at| if self.sides[at].is_open() { Next::Side(at) } else { Next::Wait })
+                match at {
+                    None => Next::Main,
+                    Some(at) if !self.sides[at].is_open() => Next::Wait,
+                    // The first frame with a turn follows those without one on their connection.
+                    Some(at) if self.is_spread() && self.turns.has_room() => Next::InTurn(at),
+                    Some(at) => Next::Side(at),
+                }
             }
+            Route::Spread => match self.choose() {
+                // On the only side connection, no frame can be early.
+                Next::Side(at) if self.turns.has_room() || self.sides.len() == 1 => Next::InTurn(at),
+                Next::Main if !self.sides.iter().any(Side::may_have_frames) => {
+                    *route = Route::MAIN;
+                    Next::Main
+                }
+                Next::Full => Next::Full,
+                _ => Next::Wait,
+            },
         }
     }
 }
@@ -65,10 +117,14 @@ impl Sides {
     /// while no side connection is open, because one may open while the frame waits. `is_alone` says that no other call of the
     /// connection is under way.
     pub(crate) fn takes(&self, frame: &Frame, is_alone: bool) -> bool {
+        if self.is_ordered_server() {
+            return false;
+        }
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         // Only an offer tells a client that its server does not rely on the order of calls.
-        let may_reorder = matches!(self.role, Role::Server(_)) || state.offers > 0;
+        let may_reorder = matches!(self.role, Role::Server(_)) || state.takes_calls;
+        let may_reorder = may_reorder && (self.is_eager() || !state.sides.is_empty());
         let now = Instant::now();
         let wants_side = self.wants_side(state, frame.len(), is_alone, now);
 
@@ -89,12 +145,13 @@ impl Sides {
     /// As [`Self::takes`], for a stream on the main connection. If it moves, this sends a fence behind its frames.
     pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
-        let chosen = self.wants_side(state, len, true, Instant::now()).then(|| state.least_loaded()).flatten();
+        let state = locked.get_or_insert_with(|| self.new_state());
+        let is_alone = !state.is_spread();
+        let chosen = self.wants_side(state, len, is_alone, Instant::now()).then(|| state.least_loaded()).flatten();
         // That is the fence, or else the stream's frame.
         state.traffic.expect_frame();
         let side = state.sides[chosen?].number;
-        let fence = state.next_fence(None)?;
+        let fence = state.next_fence(Route::MAIN)?;
         self.main.try_send(Control::Fence(fence).to_frame()).ok()?;
 
         state.fences = fence;
@@ -102,15 +159,20 @@ impl Sides {
         Some(Route::Moving { side, fence })
     }
 
-    /// Sends a fence behind the frames of a stream on this side connection. `None` if it has to stay there for now.
-    pub(in crate::side) fn return_stream(&self, side: u64) -> Option<Route> {
+    /// Sends a fence behind the frames of a stream on this route. `None` if it has to stay there for now.
+    pub(in crate::side) fn return_stream(&self, mut route: Route) -> Option<Route> {
         let mut locked = self.state.lock();
         let state = locked.as_mut()?;
-        let fence = state.next_fence(Some(side))?;
-        state.side(side).filter(|side| side.is_open())?.send(Control::Fence(fence).to_frame()).ok()?;
+        let fence = state.next_fence(route)?;
+        let frame = Control::Fence(fence).to_frame();
+        match state.next(&mut route) {
+            Next::InTurn(at) if route == Route::Spread => state.send_in_turn(at, frame).ok()?,
+            Next::InTurn(at) | Next::Side(at) => state.sides[at].send(frame).ok()?,
+            Next::Main | Next::Full | Next::Wait => return None,
+        }
 
         state.fences = fence;
-        log!(trace, side, fence, "a stream returns to the main connection");
+        log!(trace, ?route, fence, "a stream returns to the main connection");
         Some(Route::Returning { fence })
     }
 
@@ -121,7 +183,7 @@ impl Sides {
 
     pub(in crate::side) fn send(&self, route: &mut Route, mut frame: Frame) -> Result<(), SendError> {
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         let is_unordered = *route == Route::Unordered;
         let verdict = if is_unordered { self.pace(state, &frame) } else { Verdict::Side };
         loop {
@@ -130,12 +192,14 @@ impl Sides {
                 Verdict::Wait => Next::Wait,
                 Verdict::Side => state.next(route),
             };
-            let (at, len) = match next {
-                Next::Side(at) => (at, frame.len()),
-                Next::Wait => return Err(SendError::Full(frame)),
+            let len = frame.len();
+            let (at, sent) = match next {
+                Next::Side(at) => (at, state.sides[at].send(frame)),
+                Next::InTurn(at) => (at, state.send_in_turn(at, frame).inspect(|()| *route = Route::Spread)),
+                Next::Full | Next::Wait => return Err(SendError::Full(frame)),
                 Next::Main => break,
             };
-            frame = match state.sides[at].send(frame) {
+            frame = match sent {
                 Err(SendError::Closed(frame, _)) => frame,
                 Err(error) => return Err(error),
                 Ok(()) => {
@@ -162,7 +226,7 @@ impl Sides {
     /// them is full, or is closing and has frames under way.
     pub(crate) fn send_on_each(&self, frame: impl Fn() -> Frame) -> bool {
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         for side in state.sides.iter_mut().filter(|side| side.may_have_frames()) {
             if !side.is_open() {
                 return false;
@@ -185,7 +249,7 @@ impl Sides {
     /// Ready when it is worth calling [`Self::send_on_each`] again.
     pub(crate) fn poll_capacity_of_each(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         let mut used = state.sides.iter_mut().filter(|side| side.may_have_frames());
         if used.any(|side| !side.is_open() || side.connection.poll_ready(cx).is_pending()) {
             state.waiters.add(cx.waker());
@@ -201,13 +265,22 @@ impl Sides {
 
     pub(in crate::side) fn poll_ready(&self, mut route: Route, cx: &mut Context<'_>) -> Poll<()> {
         let mut locked = self.state.lock();
-        let state = locked.get_or_insert_with(State::new);
+        let state = locked.get_or_insert_with(|| self.new_state());
         if let Some(window) = (route == Route::Unordered).then(|| self.poll_window(state, cx)).flatten() {
             return window;
         }
         let capacity = match state.next(&mut route) {
             Next::Main => self.main.poll_ready(cx).map(drop),
-            Next::Side(at) => state.sides[at].connection.poll_ready(cx).map(drop),
+            Next::Side(at) | Next::InTurn(at) => state.sides[at].connection.poll_ready(cx).map(drop),
+            Next::Full => {
+                // The reader of a flow that has ended stops it, and the peer's answer wakes the waiters.
+                let mut open = state.sides.iter().filter(|side| side.is_open()).map(|side| side.connection.sender());
+                if open.any(|flow| poll_empty(&flow, cx).is_ready() && flow.is_open()) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            }
             Next::Wait => Poll::Pending,
         };
         if capacity.is_pending() {

@@ -51,6 +51,9 @@ impl Negotiation {
             self.socket.inbox.advance(MARK.len());
             return Ok(Some(Next::Stream(Agreed { elsewhere: Some(to), ..Agreed::default() })));
         }
+        if is_marked && keeps_sides(cx.core) && !cx.core.shared.is_marked.swap(true, Ordering::Relaxed) {
+            self.socket.inbox.advance(MARK.len());
+        }
         // On the way to shared memory, `check_proven` decides.
         let is_bare = self.socket.stream.tls().is_none() && !self.shares_memory(cx);
         if let Some(tls) = cx.core.config.tls.clone().filter(|_| is_bare) {
@@ -130,6 +133,10 @@ impl Negotiation {
         let has_had_time = self.socket.eof || self.silent_at.is_none();
         !begins_a_hello || first.len() < MAGIC.len() && has_had_time
     }
+}
+
+fn keeps_sides(core: &ConnCore) -> bool {
+    core.accepted.as_ref().is_some_and(|(_, listener)| listener.keeps_sides.load(Ordering::Relaxed))
 }
 
 /// The dispatcher for a side connection. A socket moves only once, so that a client cannot restart its handshake's timeout with more marks.

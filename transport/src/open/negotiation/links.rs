@@ -58,6 +58,9 @@ impl Negotiation {
                 link.handshake_len = TcpInfo::of(&*link.stream).bytes_sent();
             }
         }
+        if link.stream.is_tcp() {
+            let _ = core.shared.tcp.set(std::sync::Arc::downgrade(&link.stream));
+        }
         core.report_within(link.window);
         let _ = core.shared.direct.set(link.half.clone());
         Step::open(Link::Tcp(Box::new(link)), info, terms)

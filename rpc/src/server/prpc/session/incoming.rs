@@ -113,7 +113,8 @@ impl Session {
             return self.stop_at_gate(&meta, Frame::new(head.clone(), body), at, replies);
         }
         // Only now, because no call may pass the one with the credentials.
-        if let Some(sides) = (layout.frame_len() >= MESSAGE_AS_BODY as u64).then(|| self.sides(replies)).flatten() {
+        let sides = (layout.frame_len() >= MESSAGE_AS_BODY as u64).then(|| self.sides(replies)).flatten();
+        if let Some(sides) = sides.filter(|sides| !sides.is_ordered_server()) {
             allow_passing(&sides.main);
             if layout.frame_len() >= LARGE {
                 sides.note_large(layout.frame_len());

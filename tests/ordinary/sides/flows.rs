@@ -1,0 +1,166 @@
+//! Side connections as the flows of a network. The servers are ordered, and both ends have dispatchers of their own, as in Python.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use futures_util::future::try_join_all;
+use testkit::wait::until;
+use ucrpc::raw::__private::force_flows;
+use ucrpc::transport::PoolConfig;
+use ucrpc::{Channel, Dispatcher, DispatcherConfig, Status, Streaming};
+
+use super::life::is_connection_error;
+use super::proxy::Delay;
+use super::scene::{LARGE, MIB, Scene, content, echo, stream_down, stream_up};
+use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient};
+use crate::serving::LONG;
+
+const MESSAGE: usize = MIB / 4;
+
+/// More than the early frames of a connection may hold.
+const WINDOW: usize = 100 * MIB;
+
+async fn ordered(over: &Over, config: DispatcherConfig) -> Scene {
+    let own = || Dispatcher::spawn(config.clone()).unwrap();
+    let window = WINDOW as u64;
+    Scene::with(
+        over,
+        |server| server.concurrent(false).on(own()).stream_window(window),
+        |channel| channel.on(own()).stream_window(window),
+    )
+    .await
+}
+
+async fn open_flows(scene: &Scene, count: u64) {
+    while scene.sides() < count {
+        stream_up(scene.client.clone(), 2).await.unwrap();
+    }
+    // Its response is behind the server's confirmation.
+    echo(scene.client.clone(), 0, 10).await.unwrap();
+}
+
+/// Sends a window of messages there and back, while the last of four flows passes nothing. Returns when the others are far ahead.
+async fn chat_past_a_held_flow(scene: &Scene) -> impl Future<Output = Result<(), Status>> + use<> {
+    let (mut sender, requests) = Streaming::channel(2);
+    let mut responses: Streaming<EchoResponse> = scene.client.chat(requests).await.unwrap();
+    let request = |number| EchoRequest { payload: content(number, MESSAGE), ..EchoRequest::default() };
+    for number in 0..2 {
+        sender.send(request(number)).await.unwrap();
+        responses.next().await.unwrap().unwrap();
+    }
+
+    let before = scene.proxy.on_sides.load(SeqCst);
+    scene.proxy.holds_from.store(3, SeqCst);
+    scene.proxy.holds.send_replace(true);
+    tokio::spawn(async move {
+        for number in 0..WINDOW / MESSAGE {
+            _ = sender.send(request(number)).await;
+        }
+        sender.finish();
+    });
+    let reading = tokio::spawn(async move {
+        for number in 0..WINDOW / MESSAGE {
+            assert!(responses.next().await.unwrap()?.payload == content(number, MESSAGE), "message {number} is wrong");
+        }
+        responses.next().await.transpose().map(|more| assert!(more.is_none()))
+    });
+
+    let is_ahead = || scene.proxy.held.load(SeqCst) > 0 && scene.proxy.on_sides.load(SeqCst) > before + 40 * MIB;
+    until("the other flows are far ahead", is_ahead).await;
+    async { reading.await.unwrap() }
+}
+
+pub async fn the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader(over: &'static Over) {
+    force_flows(4);
+    let pool = PoolConfig::default().receive_quota(16 * MIB as u64);
+    let scene = ordered(over, DispatcherConfig::default().pool(pool)).await;
+    open_flows(&scene, 4).await;
+    let mut unread = scene.client.list(EchoRequest { sleep_ms: 5, ..EchoRequest::default() }).await.unwrap();
+
+    let chat = chat_past_a_held_flow(&scene).await;
+    // Calls find room in the quota, and take no flow.
+    for seed in 0..4 {
+        echo(scene.client.clone(), seed, LARGE).await.unwrap();
+    }
+
+    scene.proxy.holds.send_replace(false);
+    chat.await.unwrap();
+    for _ in 0..5 {
+        unread.next().await.unwrap().unwrap();
+    }
+}
+
+pub async fn a_flow_that_loses_a_message_fails_its_stream(over: &'static Over) {
+    force_flows(4);
+    let scene = ordered(over, DispatcherConfig::default()).await;
+    open_flows(&scene, 4).await;
+
+    let chat = chat_past_a_held_flow(&scene).await;
+    scene.proxy.cut.notify_waiters();
+    let status = chat.await.unwrap_err();
+    assert!(is_connection_error(status.code()), "{status:?}");
+}
+
+pub async fn the_calls_of_an_ordered_server_take_no_flow(over: &'static Over) {
+    force_flows(2);
+    let scene = Scene::with(over, |server| server.concurrent(false), |channel| channel).await;
+    open_flows(&scene, 2).await;
+
+    // More flows open while requests wait for the main connection.
+    scene.proxy.holds.send_replace(true);
+    force_flows(16);
+    loop {
+        let is_last = scene.sides() == 16;
+        try_join_all((0..16).map(|seed| echo(scene.client.clone(), seed, LARGE))).await.unwrap();
+        if is_last {
+            return assert_eq!(scene.proxy.held.load(SeqCst), 0);
+        }
+    }
+}
+
+pub async fn a_stream_that_waits_for_the_network_tries_more_flows(over: &'static Over) {
+    force_flows(1);
+    let check = async |is_upload| {
+        let scene = Scene::with(
+            over,
+            |server| server.concurrent(false).stream_window(16 << 20),
+            |channel| channel.stream_window(16 << 20),
+        )
+        .await;
+        scene.proxy.delays.lock().unwrap().main = Delay { up: 4, down: 4 };
+
+        let client = scene.client.clone();
+        let endless =
+            async { if is_upload { stream_up(client, 1 << 30).await } else { stream_down(client, 1 << 30).await } };
+        tokio::select! {
+            result = endless => panic!("{result:?}"),
+            () = until("flows carry the stream", || scene.proxy.on_sides.load(SeqCst) > 8 * MIB) => {}
+        }
+    };
+    tokio::join!(check(true), check(false));
+}
+
+pub async fn flows_keep_no_client_out_and_close_when_nobody_wants_them(over: &'static Over) {
+    force_flows(16);
+    let scene = ordered(over, DispatcherConfig::default().max_connections(2)).await;
+    open_flows(&scene, 16).await;
+
+    let other = Channel::builder(scene.server.address()).timeout(LONG).connect().await.unwrap();
+    echo(EchoClient::new(other), 0, 10).await.unwrap();
+
+    force_flows(1);
+    while scene.sides() > 0 {
+        stream_down(scene.client.clone(), 3).await.unwrap();
+    }
+}
+
+/// Client and server share this process's six places, and a connection takes one only if more are free than it has.
+pub async fn a_variable_limits_the_flows_of_a_process(over: &'static Over) {
+    force_flows(16);
+    for _ in 0..2 {
+        let scene = ordered(over, DispatcherConfig::default()).await;
+        open_flows(&scene, 3).await;
+        stream_down(scene.client.clone(), 50).await.unwrap();
+        assert_eq!(scene.sides(), 3);
+        scene.server.shutdown(LONG).await;
+    }
+}

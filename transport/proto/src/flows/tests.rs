@@ -1,0 +1,148 @@
+use std::collections::VecDeque;
+
+use super::turns::WINDOW;
+use super::*;
+
+const TICK: Duration = Duration::from_millis(250);
+
+/// A sender on a network with noise of 10 %. Rates are in MB/s.
+struct World {
+    growth: Growth,
+    now: Instant,
+    random: fastrand::Rng,
+    open: usize,
+    /// No more flows open.
+    allowed: usize,
+    flow: f64,
+    card: f64,
+    demand: f64,
+}
+
+impl World {
+    fn new(seed: u64, flow: f64, card: f64) -> Self {
+        let (now, random) = (Instant::now(), fastrand::Rng::with_seed(seed));
+        Self { growth: Growth::new(now), now, random, open: 1, allowed: MAX_FLOWS, flow, card, demand: f64::MAX }
+    }
+
+    /// Returns the median and the highest number of flows.
+    fn run(&mut self, seconds: usize) -> (usize, usize) {
+        let mut counts = Vec::new();
+        for _ in 0..4 * seconds {
+            let capacity = self.card.min(self.flow * self.open as f64);
+            let rate = 1e6 * capacity.min(self.demand) * (0.9 + 0.2 * self.random.f64());
+            let busy = if self.demand > capacity { self.open } else { 0 };
+            let round_trip = Duration::from_millis(2);
+            let sample = Sample {
+                open: self.open,
+                busy,
+                delivered: (rate * TICK.as_secs_f64()) as u64,
+                backlog: (rate * round_trip.as_secs_f64()) as u64 + ((busy as u64) << 21),
+                round_trip,
+                is_changing: false,
+            };
+
+            self.now += TICK;
+            self.growth.on_sample(&sample, self.now);
+            self.open = self.growth.wanted().min(self.open + 4).min(self.allowed);
+            counts.push(self.open);
+        }
+        counts.sort_unstable();
+        (counts[counts.len() / 2], counts[counts.len() - 1])
+    }
+}
+
+#[test]
+fn flows_double_until_the_card_is_full() {
+    for seed in 0..50 {
+        assert_eq!(World::new(seed, 600.0, 12_000.0).run(15), (16, 16));
+        assert_eq!(World::new(seed, 600.0, 2400.0).run(600), (4, 8));
+        assert_eq!(World::new(seed, 600.0, 600.0).run(600), (1, 2));
+    }
+}
+
+#[test]
+fn a_sender_that_does_not_wait_for_the_network_or_whose_peer_has_stopped_tries_nothing() {
+    assert_eq!(World { demand: 500.0, ..World::new(1, 600.0, 12_000.0) }.run(60), (1, 1));
+    assert_eq!(World::new(1, 0.0, 0.0).run(60), (1, 1));
+}
+
+#[test]
+fn flows_close_when_they_have_become_useless_and_return_when_they_help() {
+    let mut world = World::new(1, 600.0, 12_000.0);
+    for (demand, card, flows) in [(1e9, 12e3, 16), (1000.0, 12e3, 2), (1e9, 12e3, 16), (1e9, 500.0, 1), (0.0, 12e3, 1)]
+    {
+        (world.demand, world.card) = (demand, card);
+        assert_eq!(world.run(300).0, flows, "with a demand of {demand} on a card of {card}");
+    }
+}
+
+#[test]
+fn a_sender_keeps_the_flows_that_it_gets_and_asks_again_later() {
+    let mut world = World { allowed: 3, ..World::new(1, 600.0, 12_000.0) };
+    assert_eq!(world.run(3600), (3, 3));
+    assert!(world.growth.steps.len() <= 3);
+
+    world.allowed = MAX_FLOWS;
+    assert_eq!(world.run(600).0, MAX_FLOWS);
+}
+
+#[test]
+fn no_connection_takes_all_places() {
+    let fill = |places: &mut Places, most| (0..most).take_while(|held| places.take(*held)).count();
+    let mut places = Places::new(16);
+    assert_eq!([(); 6].map(|()| fill(&mut places, 15)), [8, 4, 2, 1, 1, 0]);
+
+    let mut places = Places::new(usize::MAX);
+    assert_eq!((0..100).map(|_| fill(&mut places, 2)).sum::<usize>(), 64);
+    places.give_back(2);
+    assert!(!places.take(0));
+    places.give_back(1);
+    assert_eq!(fill(&mut places, 15), 15);
+}
+
+#[test]
+fn frames_keep_their_order_however_flows_readers_and_reports_lag() {
+    const FRAMES: u32 = 500;
+    for seed in 0..100 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (mut sending, mut early) = (Sending::default(), Early::default());
+        let (mut flows, mut reports) = (vec![VecDeque::new(); random.usize(1..6)], VecDeque::new());
+        let (mut sent, mut handled) = (0, 0);
+
+        for _ in 0..40_000 {
+            let at = random.usize(..flows.len());
+            match random.u8(..4) {
+                0 if sent < FRAMES && sending.has_room() => {
+                    let len = random.u64(..2 * WINDOW) >> random.u32(..28);
+                    flows[at].push_back((Turn::new(sending.start(), len), sent));
+                    sending.on_sent(len);
+                    sent += 1;
+                }
+                1 => assert!(flows[at].pop_front().is_none_or(|(turn, frame)| early.insert(at as u64, turn, frame))),
+                2 => {
+                    early.finish(Some(at as u64));
+                    reports.extend(early.poll_report());
+                    if let Some(frame) = early.take(at as u64) {
+                        assert_eq!((frame, early.due()), (handled, None), "seed {seed}");
+                        handled += 1;
+                    }
+                }
+                _ => reports.pop_front().into_iter().for_each(|report| sending.on_report(report)),
+            }
+        }
+        assert_eq!(handled, FRAMES, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_turn_cannot_repeat_overlap_or_leave_the_window() {
+    let mut early = Early::default();
+    assert!(early.insert(1, Turn::new(0, 744), ()) && early.insert(2, Turn::new(2000, 744), ()));
+    assert_eq!(early.take(1), Some(()));
+    for start in [0, 999, 1001, 2000, 2999, WINDOW, u64::MAX] {
+        assert!(!early.insert(1, Turn::new(start, 744), ()), "{start}");
+    }
+    for start in [1000, 3000, WINDOW - 1] {
+        assert!(early.insert(1, Turn::new(start, 744), ()), "{start}");
+    }
+}
