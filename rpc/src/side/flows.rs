@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::PerProcess;
 use ucrpc_transport::__private::flows::{Growth, MAX_FLOWS, Places, Progress, progress};
-use ucrpc_transport::{ConnectionInfo, Sender, Transport, lock::Mutex};
+use ucrpc_transport::__private::window::{Distance, distance};
+use ucrpc_transport::{Sender, lock::Mutex};
 
 /// To choose among flows, a sender asks the kernel about each at most this often.
 const READING_LASTS: Duration = Duration::from_millis(1);
@@ -30,10 +31,8 @@ pub fn force_flows(count: usize) {
 }
 
 /// Returns true if a main connection may have flows: it reaches another host over TCP.
-pub(super) fn are_possible(main: &ConnectionInfo) -> bool {
-    let [peer, local] = [main.peer, main.local].map(|address| address.map(|address| address.ip().to_canonical()));
-    let is_remote = peer != local && peer.is_some_and(|peer| !peer.is_loopback());
-    main.transport == Transport::Tcp && (is_remote || FORCED.load(Relaxed) > 0) && *MAX_EXTRA > 0
+pub(super) fn are_possible(main: &Sender) -> bool {
+    distance(main).is_some_and(|distance| distance == Distance::Network || FORCED.load(Relaxed) > 0) && *MAX_EXTRA > 0
 }
 
 pub(super) struct Flows {
@@ -108,6 +107,8 @@ impl Drop for HeldPlaces {
 pub(super) struct Meter {
     /// What had been delivered at the last sample.
     delivered: u64,
+    /// The bytes of about the last four samples, which stand for the rate.
+    pub(super) recent: u64,
     /// The backlog at the last reading, and what was sent since.
     backlog: u64,
     read_at: Option<Instant>,
@@ -119,6 +120,7 @@ impl Meter {
         let total = progress(sender);
         let delivered = total.delivered.saturating_sub(self.delivered);
         self.delivered += delivered;
+        self.recent = self.recent * 3 / 4 + delivered;
         Progress { delivered, ..total }
     }
 

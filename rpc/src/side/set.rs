@@ -197,7 +197,7 @@ fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
 impl Sides {
     /// `None` if the main connection's transport cannot have side connections.
     pub(crate) fn new(main: Sender, role: Role, linger: Duration) -> Option<Arc<Self>> {
-        let may_have_flows = are_possible(main.info()?);
+        let may_have_flows = are_possible(&main);
         let sides = Self { main, role, may_have_flows, linger, state: Mutex::default(), task: Default::default() };
         let transport = sides.main.transport()?;
         sides.dispatchers().map_or(may_have_flows, |own| own.serve(transport)).then(|| Arc::new(sides))

@@ -40,6 +40,9 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
 const FIRST_BACKOFF: Duration = Duration::from_secs(4);
 const MAX_BACKOFF: Duration = Duration::from_secs(256);
 
+/// It lasts at least so many round trips, because the slow start of new flows costs a stream several.
+const BACKOFF_TRIPS: u32 = 200;
+
 /// Flows close if the mean rate of this time has less than half of their gain.
 const USELESS_AFTER: Duration = Duration::from_secs(10);
 
@@ -178,7 +181,7 @@ impl Growth {
 
         if let Phase::Trying { periods, last_rate } = self.phase {
             self.phase = Phase::Trying { periods: periods + 1, last_rate: rate };
-            if !self.judge(rate.min(last_rate), periods + 1, now) {
+            if !self.judge(rate.min(last_rate), periods + 1, sample.round_trip, now) {
                 return;
             }
         }
@@ -194,7 +197,7 @@ impl Growth {
     }
 
     /// Returns true if the trial is over.
-    fn judge(&mut self, rate: f64, periods: u32, now: Instant) -> bool {
+    fn judge(&mut self, rate: f64, periods: u32, round_trip: Duration, now: Instant) -> bool {
         let has_gained = |step: &Step| self.wanted > step.wanted && rate >= step.rate + step.gain(self.wanted);
         if self.steps.last().is_some_and(has_gained) {
             self.backoff = FIRST_BACKOFF;
@@ -202,6 +205,7 @@ impl Growth {
             return false;
         } else {
             self.step_back();
+            self.backoff = self.backoff.max(BACKOFF_TRIPS * round_trip);
             self.retry_at = now + self.backoff;
             self.backoff = MAX_BACKOFF.min(2 * self.backoff);
         }

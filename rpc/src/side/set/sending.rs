@@ -7,6 +7,7 @@ use ucrpc_transport::__private::{flows::poll_empty, side_traffic};
 use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
+use crate::side::LARGE;
 use crate::side::connection::Side;
 use crate::side::control::Control;
 use crate::side::pacing::Verdict;
@@ -17,6 +18,12 @@ use crate::wire::turn::with_turn;
 /// are bound to a flow that turns out to be slow.
 const SHARED_QUEUE: u64 = 16 << 20;
 const MIN_QUEUE: u64 = 2 << 20;
+
+/// A flow that has carried little counts as having one part in so many of the highest rate.
+const SLOWEST_PART: u64 = 8;
+
+/// A flow with so few bytes counts as idle. They may be heartbeats.
+const IDLE_BACKLOG: u64 = 1 << 10;
 
 /// Where the next frame of a route goes.
 enum Next {
@@ -38,16 +45,22 @@ impl State {
         open.min_by_key(|(_, side)| (side.connection.queued().1, side.sent())).map(|(at, _)| at)
     }
 
-    /// The side connection for a frame that may take any. Among flows, the bytes in the kernel count too.
+    /// The side connection for a frame that may take any. Among flows, it is the one that should deliver its backlog first, because
+    /// one in TCP's slow start would hold up all later turns. Of idle ones it is the oldest, so that light traffic keeps a few up to speed.
     fn choose(&mut self) -> Next {
         if !self.is_spread() {
             return self.least_loaded().map_or(Next::Main, Next::Side);
         }
 
         let (limit, now) = (MIN_QUEUE.max(SHARED_QUEUE / self.open_count() as u64), Instant::now());
+        let fastest = self.sides.iter().map(|side| side.meter.recent).max().unwrap_or(0);
         let with_room =
             self.sides.iter_mut().enumerate().filter(|(_, side)| side.is_open() && side.connection.queued().1 < limit);
-        let loads = with_room.map(|(at, side)| (side.meter.backlog(&side.connection.sender(), now), side.sent(), at));
+        let loads = with_room.map(|(at, side)| {
+            let backlog = side.meter.backlog(&side.connection.sender(), now).saturating_sub(IDLE_BACKLOG);
+            let time = (backlog << 20) / side.meter.recent.max(fastest / SLOWEST_PART).max(LARGE);
+            (time, side.number, at)
+        });
         loads.min().map_or(Next::Full, |(.., at)| Next::Side(at))
     }
 
