@@ -17,9 +17,10 @@ pub use self::turns::{Early, Sending, Turn};
 /// The most flows of one connection.
 pub const MAX_FLOWS: usize = 16;
 
-/// A rate is measured for this time and for so many round trips. A low one needs [`SLOW_PERIOD`], because a few packets would distort it.
+/// A rate is measured for this time and for so many round trips, in which a window that limits it would grow.
+/// A low one needs [`SLOW_PERIOD`], because a few packets would distort it.
 const PERIOD: Duration = Duration::from_millis(450);
-const ROUND_TRIPS: u32 = 3;
+const ROUND_TRIPS: u32 = 10;
 const PERIOD_BYTES: u64 = 4 << 20;
 const SLOW_PERIOD: Duration = Duration::from_millis(950);
 
