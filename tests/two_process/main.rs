@@ -85,7 +85,8 @@ fn main() -> ExitCode {
         trials.extend(leftovers::trials());
         trials.extend(halfway::trials());
         trials.extend(cut::trials());
-        trials.push(needs::netns("outage", outage::run));
+        trials.push(needs::netns("outage", outage::in_the_switch));
+        trials.push(needs::netns("outage-in-firewalls", outage::in_the_firewalls));
         trials.extend(hostile::trials());
         trials.extend(connect::trials());
         trials.extend(hosts::trials());

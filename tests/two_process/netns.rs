@@ -120,6 +120,14 @@ impl Net {
         ip(&format!("-n {} link set br{link} {}", self.switch(), if drop { "down" } else { "up" }));
     }
 
+    /// Does the same with `eth0` in the hosts' own firewalls, where their kernels notice it.
+    pub(crate) fn drop_output(&self, drop: bool) {
+        let rules = "add table inet t; add chain inet t c { type filter hook output priority 0; }; add rule inet t c oif eth0 drop";
+        for host in [Host::A, Host::B] {
+            ip(&format!("netns exec {} nft {}", self.host(host), if drop { rules } else { "delete table inet t" }));
+        }
+    }
+
     /// Switches the link between host A and the switch off or on.
     pub(crate) fn link_down(&self, link: u32, down: bool) {
         ip(&format!("-n {} link set a{link} {}", self.switch(), if down { "down" } else { "up" }));

@@ -1,8 +1,10 @@
-//! One outage of 10 s between two hosts, with TLS. Each case has a server and a channel of its own, and all run at once.
+//! An outage of 10 s between two hosts, with TLS. Each case has a server and a channel of its own, and all run at once.
 
+use std::io::{Read, Write};
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture, future::join_all};
+use prost::Message;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 use testkit::certs::Authority;
 use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, UNTIL_OPEN, Way};
@@ -12,7 +14,9 @@ use tokio::time::sleep;
 use ucrpc::transport::{ConnectionConfig, Keepalive, ListenConfig};
 use ucrpc::{Channel, Code, Server, Status, Streaming, Tls};
 use ucrpc_rpc::__private::tunnel::{TunnelConfig, tunnel_channel};
-use ucrpc_rpc::{client::ChannelBuilder, server::ServerBuilder, streaming::StreamSender};
+use ucrpc_rpc::client::ChannelBuilder;
+use ucrpc_rpc::cluster::Balance;
+use ucrpc_rpc::{server::ServerBuilder, streaming::StreamSender};
 
 use crate::Outcome;
 use crate::netns::{Host, Net, within};
@@ -24,7 +28,10 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 const LONG: Duration = Duration::from_secs(90);
 
 const SCHEMES: [&str; 2] = ["tcp", "auto"];
-const CASES: &[fn(Bed) -> LocalBoxFuture<'static, ()>] = &[
+
+type Case = fn(Bed) -> LocalBoxFuture<'static, ()>;
+
+const IN_THE_SWITCH: &[Case] = &[
     |bed| a_stream_survives(bed, 10).boxed_local(),
     |bed| a_stream_survives(bed, 200_000).boxed_local(),
     |bed| a_quiet_stream_survives_and_later_calls_take_a_new_connection(bed).boxed_local(),
@@ -33,6 +40,15 @@ const CASES: &[fn(Bed) -> LocalBoxFuture<'static, ()>] = &[
     |bed| an_abandoned_request_never_runs(bed).boxed_local(),
     |bed| clusters_and_keepalives_do_not_wait(bed).boxed_local(),
     |bed| calls_wait_with_the_setting_and_in_the_tunnel(bed).boxed_local(),
+    |bed| a_call_that_a_cluster_has_moved_never_runs_at_its_first_server(bed).boxed_local(),
+    |bed| a_server_that_gives_up_drops_its_unread_requests(bed).boxed_local(),
+    |bed| calls_wait_for_a_server_of_brpc_only_with_the_setting(bed).boxed_local(),
+];
+
+const IN_THE_FIREWALLS: &[Case] = &[
+    |bed| a_quiet_connection_may_begin_to_send(bed, Duration::from_millis(1900)).boxed_local(),
+    |bed| a_quiet_connection_may_begin_to_send(bed, Duration::from_secs(8)).boxed_local(),
+    |bed| an_idle_connection_stays_unless_a_call_meets_the_outage(Bed { scheme: "tcp", ..bed }).boxed_local(),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
@@ -42,24 +58,32 @@ enum Phase {
     Repaired,
 }
 
-pub(crate) fn run() -> Outcome {
+pub(crate) fn in_the_switch() -> Outcome {
+    run(IN_THE_SWITCH, |net, is_cut| net.drop_packets(0, is_cut))
+}
+
+pub(crate) fn in_the_firewalls() -> Outcome {
+    run(IN_THE_FIREWALLS, Net::drop_output)
+}
+
+fn run(cases: &[Case], set_cut: fn(&Net, bool)) -> Outcome {
     let net = Arc::new(Net::new());
     let authority = Authority::new("outage");
-    let issued = authority.issue(&["10.77.0.1"]);
+    let issued = authority.issue(&["10.77.0.1", "10.77.0.2"]);
     let tls = Tls::from_pem(issued.certificate, issued.key)?.trust_pem(authority.pem())?;
 
     let phase = watch::Sender::new(Phase::Before);
-    let ready = Arc::new(Barrier::new(SCHEMES.len() * CASES.len() + 1));
+    let ready = Arc::new(Barrier::new(SCHEMES.len() * cases.len() + 1));
     let bed = |scheme| Bed { scheme, net: net.clone(), tls: tls.clone(), phase: phase.clone(), ready: ready.clone() };
-    let cases = join_all(CASES.iter().flat_map(|case| SCHEMES.map(|scheme| case(bed(scheme)))));
+    let cases = join_all(cases.iter().flat_map(|case| SCHEMES.map(|scheme| case(bed(scheme)))));
     let outage = async {
         ready.wait().await;
         // Nothing shows that the two ends have agreed to wait. Side connections learn it within a quarter of a second.
         sleep(Duration::from_millis(1500)).await;
-        net.drop_packets(0, true);
+        set_cut(&net, true);
         phase.send_replace(Phase::Cut);
         sleep(OUTAGE).await;
-        net.drop_packets(0, false);
+        set_cut(&net, false);
         phase.send_replace(Phase::Repaired);
     };
 
@@ -84,28 +108,36 @@ struct Bed {
 impl Bed {
     /// Also returns the server's address.
     fn serve(&self, builder: ServerBuilder) -> (Server, Arc<Seen>, String) {
-        self.serve_with(builder, config())
+        self.serve_with(Host::A, builder, config())
     }
 
-    fn serve_with(&self, builder: ServerBuilder, config: ConnectionConfig) -> (Server, Arc<Seen>, String) {
+    fn serve_with(&self, host: Host, builder: ServerBuilder, config: ConnectionConfig) -> (Server, Arc<Seen>, String) {
         let builder = builder.transport(ListenConfig::default().connection(config));
-        let listener = within(&self.net.host(Host::A), || TcpListener::bind("10.77.0.1:0").unwrap());
+        let listener = self.listen(host);
         let address = format!("{}://{}", self.scheme, listener.local_addr().unwrap());
         let (service, seen) = Service::new(Way::Local);
         let builder = builder.service(EchoServer::new(service)).tls(self.tls.clone());
         (builder.listen_on(listener).start().unwrap(), seen, address)
     }
 
+    fn listen(&self, host: Host) -> TcpListener {
+        within(&self.net.host(host), || TcpListener::bind((Net::address(host, false), 0)).unwrap())
+    }
+
     fn client(&self, builder: ChannelBuilder) -> EchoClient<Channel> {
         self.client_with(builder, config())
     }
 
-    fn client_with(&self, builder: ChannelBuilder, mut config: ConnectionConfig) -> EchoClient<Channel> {
+    fn client_with(&self, builder: ChannelBuilder, config: ConnectionConfig) -> EchoClient<Channel> {
+        self.client_without_tls(builder.tls(self.tls.clone()), config)
+    }
+
+    fn client_without_tls(&self, builder: ChannelBuilder, mut config: ConnectionConfig) -> EchoClient<Channel> {
         let host = self.net.host(Host::B);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = move || socket_with(AddressFamily::INET, SocketType::STREAM, flags, None);
         config.sockets = Some(Arc::new(move |_| Ok(within(&host, socket)?)));
-        EchoClient::new(builder.transport(config).tls(self.tls.clone()).timeout(LONG).connect_lazy().unwrap())
+        EchoClient::new(builder.transport(config).timeout(LONG).connect_lazy().unwrap())
     }
 
     /// Returns when all cases are ready, and the outage has begun.
@@ -219,7 +251,7 @@ async fn an_abandoned_request_never_runs(bed: Bed) {
 async fn clusters_and_keepalives_do_not_wait(bed: Bed) {
     let keepalive = config().keepalive(Keepalive::default());
     let (_server, _, address) = bed.serve(Server::builder());
-    let (_strict, _, strict) = bed.serve_with(Server::builder(), keepalive.clone());
+    let (_strict, _, strict) = bed.serve_with(Host::A, Server::builder(), keepalive.clone());
     let clients = [
         bed.client(Channel::cluster(format!("list://{address}"))),
         bed.client(Channel::builder(&address).outage_timeout(Duration::ZERO)),
@@ -267,4 +299,117 @@ async fn calls_wait_with_the_setting_and_in_the_tunnel(bed: Bed) {
         call.await.unwrap().unwrap_or_else(|status| panic!("{}, call {number}: {status}", bed.scheme));
     }
     assert_eq!(Seen::get(&seen.started), calls.len() as u64);
+}
+
+/// The first server waits for the client, and would take the request if the client's kernel still had it.
+async fn a_call_that_a_cluster_has_moved_never_runs_at_its_first_server(bed: Bed) {
+    let (_far, seen, far) = bed.serve(Server::builder());
+    let (_near, _, near) = bed.serve_with(Host::B, Server::builder(), config());
+    let cluster = Channel::cluster(format!("list://{far},{near}")).balance(Balance::Turns);
+    let client = bed.client(cluster.outage_timeout(LONG));
+    let call = || client.echo(EchoRequest::default()).repeatable(true).into_future();
+    while Seen::get(&seen.started) == 0 {
+        call().await.unwrap();
+    }
+    bed.cut().await;
+
+    let responses = join_all((0..4).map(|_| call())).await;
+    assert_eq!(responses.into_iter().map(|response| response.unwrap().stats().attempts).max(), Some(2));
+    assert_eq!(*bed.phase.borrow(), Phase::Cut);
+
+    bed.reach(Phase::Repaired).await;
+    sleep(AFTERMATH).await;
+    assert_eq!(Seen::get(&seen.started), 1);
+}
+
+/// The requests wait for an authenticator, which answers when both sides have given up.
+async fn a_server_that_gives_up_drops_its_unread_requests(bed: Bed) {
+    let (_server, seen, address) = bed.serve(Server::builder().identify(|_, _| sleep(OUTAGE * 8 / 10).map(Ok)));
+    let client = bed.client(Channel::builder(address));
+    client.caller().connected().await.unwrap();
+    bed.ready.wait().await;
+
+    for result in join_all((0..3).map(|_| client.echo(EchoRequest::default()).repeatable(false).into_future())).await {
+        bed.check_given_up(result);
+    }
+    bed.reach(Phase::Repaired).await;
+    assert_eq!(Seen::get(&seen.started), 0);
+}
+
+/// The fields of brpc's `RpcMeta` that an empty response needs.
+#[derive(Message)]
+struct Meta {
+    #[prost(bytes, optional, tag = 2)]
+    response: Option<Vec<u8>>,
+    #[prost(int64, tag = 4)]
+    correlation_id: i64,
+}
+
+/// Answers two calls on one connection, and knows none of ucrpc's frames.
+fn serve_as_brpc(listener: &TcpListener) -> std::io::Result<()> {
+    let (mut socket, _) = listener.accept()?;
+    socket.set_read_timeout(Some(LONG))?;
+    for _ in 0..2 {
+        let mut header = [[0; 4]; 3];
+        socket.read_exact(header.as_flattened_mut())?;
+        assert_eq!(&header[0], b"PRPC");
+        let mut body = vec![0; u32::from_be_bytes(header[1]) as usize];
+        socket.read_exact(&mut body)?;
+
+        let request = Meta::decode(&body[..u32::from_be_bytes(header[2]) as usize])?;
+        let meta = Meta { response: Some(Vec::new()), ..request }.encode_to_vec();
+        let len = (meta.len() as u32).to_be_bytes();
+        socket.write_all(&[b"PRPC", &len, &len, &meta[..]].concat())?;
+    }
+    Ok(())
+}
+
+async fn calls_wait_for_a_server_of_brpc_only_with_the_setting(bed: Bed) {
+    let connect = async |change: fn(ChannelBuilder) -> ChannelBuilder| {
+        let listener = bed.listen(Host::A);
+        let channel = Channel::builder(format!("tcp://{}", listener.local_addr().unwrap()));
+        std::thread::spawn(move || serve_as_brpc(&listener));
+        let client = bed.client_without_tls(change(channel), config());
+        client.echo(EchoRequest::default()).await.unwrap();
+        client
+    };
+    let clients = [connect(|channel| channel).await, connect(|channel| channel.outage_timeout(LONG)).await];
+    bed.cut().await;
+
+    let [plain, patient] = clients.map(|client| client.echo(EchoRequest::default()).repeatable(false).into_future());
+    bed.check_given_up(plain.await);
+    patient.await.unwrap();
+}
+
+/// Both kernels have counted unanswered probes when they get a request and a response.
+async fn a_quiet_connection_may_begin_to_send(bed: Bed, after: Duration) {
+    let (_server, seen, address) = bed.serve(Server::builder());
+    let client = bed.client(Channel::builder(address).outage_timeout(LONG));
+    client.echo(EchoRequest::default()).await.unwrap();
+    let call = || client.echo(gated()).repeatable(false).into_future();
+    let first = call();
+    bed.cut().await;
+
+    sleep(after).await;
+    seen.gate.send_replace(true);
+    tokio::try_join!(first, call()).unwrap_or_else(|status| panic!("{}, after {after:?}: {status}", bed.scheme));
+}
+
+/// With a heartbeat, both end at the deadline.
+async fn an_idle_connection_stays_unless_a_call_meets_the_outage(bed: Bed) {
+    const UNTIL_IDLE: Duration = Duration::from_secs(7);
+    let (_server, _, address) = bed.serve(Server::builder());
+    let [idle, calling] = [(); 2].map(|()| bed.client(Channel::builder(&address)));
+    let call = async |client: &EchoClient<Channel>| {
+        client.echo(EchoRequest::default()).repeatable(false).await.unwrap();
+        client.caller().connection_infos().pop().unwrap().local
+    };
+    let before = (call(&idle).await, call(&calling).await);
+    sleep(UNTIL_IDLE).await;
+    bed.cut().await;
+
+    sleep(OUTAGE * 7 / 10).await;
+    assert_ne!(call(&calling).await, before.1);
+    sleep(AFTERMATH / 2).await;
+    assert_eq!(call(&idle).await, before.0);
 }

@@ -22,8 +22,9 @@ const A_WHILE: Duration = Duration::from_secs(4);
 const SLOW: &[(&str, &str)] = &[("CARD_MBIT", "20")];
 
 pub fn trials() -> Vec<Trial> {
-    let cases: [(_, &[_]); 4] = [
+    let cases: [(_, &[_]); 5] = [
         ("what_can_leave_takes_tcp_and_the_rest_waits", &[("CARD_RETRY_MS", "600000")]),
+        ("unread_requests_do_not_run_after_their_client_has_left", &[("CARD_RETRY_MS", "600000")]),
         ("one_slow_body_stays", SLOW),
         ("a_slow_queue_stays", SLOW),
         ("calls_stay_with_a_paused_or_held_up_server", &[("CARD_RETRY_MS", "600000")]),
@@ -35,6 +36,7 @@ pub async fn run(case: &str) {
     match case {
         "serve" => serve().await,
         "what_can_leave_takes_tcp_and_the_rest_waits" => unplugged().await,
+        "unread_requests_do_not_run_after_their_client_has_left" => unread().await,
         "one_slow_body_stays" => slow(1, 8 << 20).await,
         "a_slow_queue_stays" => slow(64, BLOCK).await,
         "calls_stay_with_a_paused_or_held_up_server" => _ = tokio::join!(hindered(true), hindered(false)),
@@ -50,7 +52,7 @@ fn config() -> ConnectionConfig {
 async fn serve() {
     let (service, seen) = Service::new(Way::Local);
     let server = Server::builder().service(EchoServer::new(service));
-    let server = server.transport(ListenConfig::default().connection(config()));
+    let server = server.transport(ListenConfig::default().connection(config().send_queue_frames(1)));
     let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
     println!("listening on {}", server.address());
     while tokio::task::spawn_blocking(parent_line).await.expect("no panic").is_some() {
@@ -124,6 +126,31 @@ async fn unplugged() {
     check(waiting.into_iter().chain([behind]), "ucx").await;
     replies.next().await.expect("a reply").expect("the stream has survived");
     assert_eq!(started(&mut server) - before, 40 + 3 + 5, "a request that was given up has run");
+}
+
+/// The server stops reading, because its responses wait.
+async fn unread() {
+    const CALLS: usize = 600;
+    let (mut server, address) = start();
+    let client = connect(Channel::builder(address)).await;
+
+    Cable::SendsWait.set(&server);
+    let mut calls = Vec::new();
+    for _ in 0..CALLS {
+        calls.push(echo(&client, 4096, true));
+        sleep(Duration::from_millis(1)).await;
+    }
+    let before = until("the server stops reading", || {
+        let before = started(&mut server);
+        std::thread::sleep(A_WHILE / 4);
+        (before > 1 && before == started(&mut server)).then_some(before)
+    });
+    let before = before.await;
+    assert!(before < CALLS, "no request is unread");
+
+    Cable::Unplugged.set(&server);
+    check(calls, "tcp").await;
+    assert_eq!(started(&mut server), before + CALLS);
 }
 
 async fn slow(calls: usize, len: usize) {

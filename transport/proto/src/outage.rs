@@ -19,7 +19,7 @@ pub mod transfer;
 
 use std::time::{Duration, Instant};
 
-pub use self::answers::{Acknowledgements, Answers};
+pub use self::answers::{Acknowledgements, Answers, QUIET_DEADLINE};
 pub use self::rules::{ClientRules, Load, Role, ServerRules, Terms, Verdict};
 use crate::{Error, Result};
 

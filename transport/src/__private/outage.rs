@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub use crate::proto::outage::{Cause, ClientRules, Load, MAX_PATIENCE, PATIENCE, Role, ServerRules, Terms, Verdict};
-use crate::{ConnectionConfig, Sender, Transport};
+use crate::{ConnectionConfig, ErrorKind, Sender, Transport};
 
 /// Keeps the other timeouts from ending a connection during an outage of this length. A byte stream over UCX then waits by itself, if
 /// its peer does too.
@@ -68,4 +68,17 @@ pub fn leave(sender: &Sender) {
 /// Returns true after [`leave`].
 pub fn has_left(sender: &Sender) -> bool {
     sender.shared().outage.has_left()
+}
+
+/// Ends an idle connection without heartbeat if its peer's host is silent right now. The next call is better off with a new one.
+pub fn check_after_rest(sender: &Sender) {
+    if sender.shared().has_rested() && sender.shared().outage.is_idle_socket_silent() {
+        sender.abort();
+    }
+}
+
+/// Returns true if the connection has ended because the network was silent. The client may have gone on with another one.
+#[inline]
+pub fn was_given_up(sender: &Sender) -> bool {
+    !sender.is_open() && sender.error().is_some_and(|error| error.kind() == ErrorKind::TimedOut || is_stuck(sender))
 }

@@ -34,7 +34,7 @@ impl Link {
         // Nothing was sent on such a connection, and its calls are better off with a new one.
         let is_unused = matches!(core.shared.rest(), Rest::Unwatched | Rest::Checking);
         core.proto.endure(if is_unused { Duration::ZERO } else { core.shared.outage.patience() }, now)?;
-        self.publish_silence(core);
+        self.publish_silence(core, io);
         Ok(())
     }
 
@@ -64,12 +64,15 @@ impl Link {
     }
 
     /// Tells the log and the connection's protocol when a pause or an outage begins or ends.
-    fn publish_silence(&self, core: &ConnCore) {
+    fn publish_silence(&self, core: &mut ConnCore, io: &mut Io) {
         let (is_paused, cause) = (core.proto.is_peer_paused(), core.proto.outage().map(|outage| outage.cause));
         let was_paused = core.shared.is_peer_paused.swap(is_paused, Relaxed);
         if core.shared.outage.publish(cause) {
             let is_probed = core.is_probed_by_kernel || !core.proto.has_heartbeat();
             self.socket().filter(|_| is_probed).into_iter().for_each(|socket| core.probe_by_kernel(socket));
+            if let Self::Tcp(link) = self {
+                core.hold_frames(link, io);
+            }
         } else if was_paused == is_paused {
             return;
         }

@@ -1,10 +1,14 @@
 //! Sets the kernel's keepalive of a connection's socket, and reads what has become of its probes.
+//!
+//! If a host's own firewall or a missing route drops data, Linux sends window probes, and ends the connection at the 15th in a row
+//! (`tcp_probe_timer`, `tcp_retries2`). Keepalive probes add to the same count. So a connection that may wait repeats only a few, and
+//! gives the kernel no data during an outage that began while it was quiet.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use crate::{
     Keepalive,
-    link::core::ConnCore,
+    link::{core::ConnCore, io::Io, tcp::TcpLink},
     os::TcpInfo,
     proto::outage::{Acknowledgements, Cause, PATIENCE},
     shared::connection::Phase,
@@ -16,6 +20,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// How many probes the kernel sends if the link judges them. Linux allows 127, and also counts those that the link has it repeat.
 const MANY_PROBES: u32 = 127;
+
+/// A connection that may wait repeats no probe after so many. The window probes that are left then last for more than a minute.
+const FEW_PROBES: u8 = 5;
 
 /// The silence before the first probe of an idle connection. That also keeps it in the tables of firewalls and NATs.
 const IDLE_SILENCE: Duration = Duration::from_secs(10);
@@ -52,9 +59,27 @@ impl ConnCore {
         stream.probe_after(IDLE_SILENCE);
     }
 
+    /// Does the same for a client without PINGs. Its kernel probes every second, so that the next call can see whether the host is silent.
+    pub(crate) fn probe_for_next_call(&self, stream: &Arc<Stream>) {
+        if !TcpInfo::of(&**stream).counts_probes() {
+            return self.watch_by_kernel(stream);
+        }
+
+        self.shared.outage.set_idle_socket(stream);
+        set(stream, Keepalive { interval: SECOND, deadline: IDLE_PROBING });
+    }
+
+    /// Keeps new frames from the kernel of a quiet connection until its outage is over.
+    pub(crate) fn hold_frames(&mut self, link: &TcpLink, io: &mut Io) {
+        let is_held = self.proto.outage().is_some() && TcpInfo::of(&*link.stream).is_probed();
+        link.half.lock().numbering.is_held = is_held;
+        self.make_ready(io);
+    }
+
     /// Repeats a lost probe sooner than the kernel would. During an outage, the kernel's own pace suffices.
     pub(crate) fn repeat_probe(&self, stream: &Stream) {
-        if self.proto.outage().is_none() {
+        let has_more = || self.shared.outage.patience().is_zero() || TcpInfo::of(stream).probes() < FEW_PROBES;
+        if self.proto.outage().is_none() && has_more() {
             stream.probe_after(SECOND);
         }
     }

@@ -97,6 +97,11 @@ impl TcpInfo {
         acks.probes > 0 && !acks.has_unacked_data && self.bytes_unsent() == 0
     }
 
+    /// At least so many probes in a row are unanswered.
+    pub(crate) fn probes(&self) -> u8 {
+        self.0[field::PROBES]
+    }
+
     /// Neither data nor an acknowledgement has arrived for at least so long.
     pub(crate) fn silence(&self) -> Duration {
         self.acks().heard.min(Duration::from_millis(self.u32(field::LAST_DATA_RECV).into()))

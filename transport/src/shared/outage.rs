@@ -1,13 +1,18 @@
 //! What a connection's protocol and its dispatcher tell each other about an outage. `proto/outage.rs` has the rules.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use crate::{
     lock::Mutex,
-    proto::outage::{Cause, MAX_PATIENCE},
+    os::TcpInfo,
+    proto::outage::{Cause, MAX_PATIENCE, QUIET_DEADLINE},
+    tcp::Stream,
 };
 
 #[derive(Default)]
@@ -25,6 +30,8 @@ struct State {
     /// Set while the peer is cut off.
     cause: Option<Cause>,
     is_given_up: bool,
+    /// The socket of a client without PINGs, once it has rested.
+    idle_socket: Weak<Stream>,
 }
 
 impl OutageState {
@@ -56,6 +63,17 @@ impl OutageState {
 
     pub(crate) fn is_given_up(&self) -> bool {
         self.state.lock().is_given_up
+    }
+
+    pub(crate) fn set_idle_socket(&self, socket: &Arc<Stream>) {
+        self.state.lock().idle_socket = Arc::downgrade(socket);
+    }
+
+    /// Returns true if the probes of that socket have been unanswered beyond the deadline.
+    pub(crate) fn is_idle_socket_silent(&self) -> bool {
+        let Some(socket) = self.state.lock().idle_socket.upgrade() else { return false };
+        let info = TcpInfo::of(&*socket);
+        info.is_probed() && info.silence() >= QUIET_DEADLINE
     }
 
     pub(crate) fn watch_transfers(&self) {

@@ -57,11 +57,13 @@ pub(crate) struct Numbering {
     pub(crate) proto: Sending,
     /// A frame that was taken from the queue and had no credit. It is sent first.
     stalled: Option<Outgoing>,
+    /// Frames wait as if they had no credit. `link/probes.rs` has the reason.
+    pub(crate) is_held: bool,
 }
 
 impl Numbering {
     pub(crate) fn new(peer: Key, credit: Option<Credit>) -> Self {
-        Self { proto: Sending::new((peer.index, peer.generation), credit), stalled: None }
+        Self { proto: Sending::new((peer.index, peer.generation), credit), stalled: None, is_held: false }
     }
 
     /// Takes the next frame for which there is credit.
@@ -97,7 +99,7 @@ impl Numbering {
     /// each under the same lock.
     #[inline(always)]
     pub(crate) fn admit(&mut self, shared: &Shared, bytes: u64) -> bool {
-        let goes = self.stalled.is_none() && self.proto.take_credit(bytes);
+        let goes = self.stalled.is_none() && !self.is_held && self.proto.take_credit(bytes);
         if goes {
             shared.counters.frames_sent.add(1);
             shared.counters.bytes_sent.add(bytes);

@@ -9,7 +9,8 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::{allow_rest, dismiss, end_rest, outage::ServerRules};
+use ucrpc_transport::__private::outage::{ServerRules, was_given_up};
+use ucrpc_transport::__private::{allow_rest, dismiss, end_rest};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender};
 
@@ -198,6 +199,11 @@ impl Portable for Served {
     fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()> {
         let _runtime = self.server.handlers.enter();
         let (session, tasks) = (&mut self.session, &mut *self.tasks.lock());
+        if was_given_up(&session.sender) {
+            // Requests that lie unread would run behind the calls of the client's next connection.
+            return Poll::Ready(());
+        }
+
         session.ticket.note(cx);
         tasks.replies.streams.set_task(cx.waker());
         let has_sides = session.sides(&tasks.replies).is_some_and(|sides| sides.is_used());

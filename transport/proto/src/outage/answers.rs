@@ -9,7 +9,7 @@ use super::STEP;
 use crate::{Error, ErrorKind, Keepalive, Result};
 
 /// After how much silence a quiet peer counts as lost. The kernel sends its first probe after a second.
-const QUIET_DEADLINE: Duration = Duration::from_secs(3);
+pub const QUIET_DEADLINE: Duration = Duration::from_secs(3);
 
 /// How long probes are repeated at least, even if the first one was late.
 const LEAST_PROBING: Duration = Duration::from_millis(1200);

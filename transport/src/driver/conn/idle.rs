@@ -189,13 +189,13 @@ fn is_still(core: &ConnCore, link: &Link) -> bool {
 
 fn begin_rest(core: &mut ConnCore, link: &Link) {
     let Some(socket) = link.socket() else { return };
-    if !core.is_accepted && !core.proto.has_heartbeat() {
-        // A client without PINGs could not check its connection before a call, so its kernel goes on probing every second.
-        return core.watch_by_kernel(socket);
+    match link {
+        Link::Tcp(link) if !core.is_accepted && !core.proto.has_heartbeat() => core.probe_for_next_call(&link.stream),
+        _ => {
+            core.is_probed_by_kernel = false;
+            core.probe_slowly(socket);
+        }
     }
-
-    core.is_probed_by_kernel = false;
-    core.probe_slowly(socket);
 }
 
 fn end_rest(core: &ConnCore, link: &mut Link) {

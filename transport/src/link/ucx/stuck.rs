@@ -31,6 +31,8 @@ impl UcxLink {
 
         let (now, sampler) = (io.now, self.sampler(io));
         let Some(ours) = self.watch.answer(now, sampler) else { return Ok(()) };
+        // A server does not learn the verdict, so it expects the client to leave from now on.
+        core.shared.outage.publish_stuck(ours.is_suspect_with(theirs));
         if ours.is_suspect_with(theirs) {
             self.send_heartbeat(core, io)?;
         }
@@ -67,7 +69,7 @@ impl UcxLink {
 impl ConnCore {
     #[cold]
     pub(super) fn publish_stuck(&self, is_stuck: bool) {
-        if self.shared.outage.publish_stuck(is_stuck) {
+        if self.shared.outage.publish_stuck(is_stuck) && !self.is_accepted {
             let text = if is_stuck { "a transfer over rdma is stuck" } else { "the transfer is no longer stuck" };
             log!(info, peer = self.remote(), connection = ?self.key, "{text}");
             self.wake_task();
