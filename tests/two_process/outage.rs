@@ -48,7 +48,7 @@ const IN_THE_SWITCH: &[Case] = &[
 const IN_THE_FIREWALLS: &[Case] = &[
     |bed| a_quiet_connection_may_begin_to_send(bed, Duration::from_millis(1900)).boxed_local(),
     |bed| a_quiet_connection_may_begin_to_send(bed, Duration::from_secs(8)).boxed_local(),
-    |bed| an_idle_connection_stays_unless_a_call_meets_the_outage(Bed { scheme: "tcp", ..bed }).boxed_local(),
+    |bed| an_idle_connection_stays_unless_a_call_meets_the_outage(bed).boxed_local(),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
@@ -313,9 +313,11 @@ async fn a_call_that_a_cluster_has_moved_never_runs_at_its_first_server(bed: Bed
     }
     bed.cut().await;
 
+    // One of these would keep the connection.
+    let others = [(); 2].map(|()| client.echo(EchoRequest::default()).repeatable(false).into_future());
     let responses = join_all((0..4).map(|_| call())).await;
     assert_eq!(responses.into_iter().map(|response| response.unwrap().stats().attempts).max(), Some(2));
-    assert_eq!(*bed.phase.borrow(), Phase::Cut);
+    bed.check_given_up(join_all(others).await.into_iter().collect::<Result<Vec<_>, _>>());
 
     bed.reach(Phase::Repaired).await;
     sleep(AFTERMATH).await;
@@ -411,5 +413,5 @@ async fn an_idle_connection_stays_unless_a_call_meets_the_outage(bed: Bed) {
     sleep(OUTAGE * 7 / 10).await;
     assert_ne!(call(&calling).await, before.1);
     sleep(AFTERMATH / 2).await;
-    assert_eq!(call(&idle).await, before.0);
+    assert_eq!(call(&idle).await == before.0, bed.scheme == "tcp");
 }

@@ -169,7 +169,8 @@ impl<F> Connection<F> {
 
     /// Returns true if a PING is unanswered, and it is not known yet whether the peer is lost or paused.
     pub fn awaits_pong(&self) -> bool {
-        self.liveness.as_ref().is_some_and(Liveness::is_asking) && !self.is_peer_paused()
+        let is_in_doubt = self.outage.is_none() && self.inquiry.as_ref().is_some_and(Inquiry::is_host_silent);
+        self.is_asking() && (is_in_doubt || !self.is_peer_paused())
     }
 
     /// Returns true if two PINGs of the peer have arrived within this time.

@@ -70,6 +70,11 @@ impl Inquiry {
         self.waited >= self.grace
     }
 
+    /// Returns true if the last look has found the host unreachable.
+    pub(crate) fn is_host_silent(&self) -> bool {
+        !self.unreachable.is_zero()
+    }
+
     /// Takes the result of a look. `holds_memory` says whether frames wait in our memory for the peer.
     ///
     /// # Errors
