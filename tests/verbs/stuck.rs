@@ -135,20 +135,16 @@ async fn unread() {
     let client = connect(Channel::builder(address)).await;
 
     Cable::SendsWait.set(&server);
-    let mut calls = Vec::new();
-    for _ in 0..CALLS {
-        calls.push(echo(&client, 4096, true));
-        sleep(Duration::from_millis(1)).await;
-    }
-    let before = until("the server stops reading", || {
-        let before = started(&mut server);
-        std::thread::sleep(A_WHILE / 4);
-        (before > 1 && before == started(&mut server)).then_some(before)
-    });
-    let before = before.await;
+    let keeps_connection = echo(&client, 8, false);
+    // These are too long to share a send, and too short for a read.
+    let calls: Vec<_> = (0..CALLS).map(|_| echo(&client, 9000, true)).collect();
+    sleep(A_WHILE / 2).await;
+    Cable::Unplugged.set(&server);
+    sleep(A_WHILE).await;
+    let before = started(&mut server);
     assert!(before < CALLS, "no request is unread");
 
-    Cable::Unplugged.set(&server);
+    keeps_connection.abort();
     check(calls, "tcp").await;
     assert_eq!(started(&mut server), before + CALLS);
 }
