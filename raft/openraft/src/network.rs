@@ -1,4 +1,6 @@
 //! The calling side: openraft's network traits on channels that all groups share.
+//!
+//! Raft tolerates duplicates, so all calls but snapshots are repeatable. Only such calls move to TCP if a transfer over RDMA is stuck.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
@@ -159,7 +161,7 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
         option: RPCOption,
     ) -> Result<T, Status> {
         let call = method(&self.channels()?.control, self.request(&value)?).timeout(option.soft_ttl());
-        wire::decode::<K, _>(&call.await?.value)
+        wire::decode::<K, _>(&call.repeatable(true).await?.value)
     }
 
     /// Sends the request at once, so that appends leave in order.
@@ -176,7 +178,7 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
                 false if blobs.is_empty() => self.channels()?.entries.append(request),
                 false => self.channels()?.entries.append(request).attachment(blobs),
             };
-            Ok((call.into_future(), prev, last))
+            Ok((call.repeatable(true).into_future(), prev, last))
         });
         async move {
             let (call, prev, last) = sent.map_err(unreachable)?;
