@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use ucrpc::raw::call::RawResponse;
 use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::{Backoff, Channel, ChannelBuilder, Code, Deadline, RetryOn, RetryPolicy, Status};
@@ -45,7 +45,8 @@ pub(crate) fn open(builder: ChannelBuilder) -> Result<Channel, Status> {
 ///
 /// If a call may have reached the leader and has no answer, it is repeated only if it is
 /// [`repeatable`](ucrpc::raw::client::Call::repeatable). While such a call waits, the other nodes are asked every 150 ms, so a leader that
-/// is frozen or cut off is left as soon as there is a new one. A leader that is only slow gets no call twice.
+/// is frozen or cut off is left as soon as there is a new one. A leader that is only slow gets no call twice. To ask a node, the
+/// whole call is sent there, unless you give [a smaller probe](Self::with_probe).
 ///
 /// Calls need a tokio runtime with timers, and start when they are polled. Methods with streams are not supported. The buffer of
 /// `receive_into` is used by the first attempt only. Clones share what they know.
@@ -53,7 +54,10 @@ pub(crate) fn open(builder: ChannelBuilder) -> Result<Channel, Status> {
 pub struct Leader {
     nodes: Arc<Nodes>,
     group: Arc<Group>,
+    probe: Option<Arc<Probe>>,
 }
+
+type Probe = dyn Fn(Channel) -> BoxFuture<'static, Result<(), Status>> + Send + Sync;
 
 type Dial = dyn Fn(&str) -> ChannelBuilder + Send + Sync;
 
@@ -148,10 +152,27 @@ impl Leader {
 
     fn beginning_at(first: Arc<Node>, nodes: Arc<Nodes>) -> Self {
         let leader = Belief { node: first, is_guess: true, turn: 0 }.into();
-        Self { nodes, group: Arc::new(Group { leader, probe_turn: 0.into() }) }
+        Self { nodes, group: Arc::new(Group { leader, probe_turn: 0.into() }), probe: None }
     }
 
-    /// A caller for another group on the same nodes. It shares the connections, and remembers its own leader.
+    /// While a repeatable call waits, asks the other nodes with `probe`, instead of sending them that call with its attachment.
+    ///
+    /// `probe` makes a small call without side effects on a node's channel. It must succeed only at this group's leader, and fail with
+    /// [`not_leader`](crate::not_leader) elsewhere. Its future is dropped after 150 ms, or when the waiting call ends.
+    #[must_use]
+    pub fn with_probe<F, T>(self, probe: impl Fn(Channel) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<T, Status>> + Send + 'static,
+    {
+        let probe = move |channel| {
+            let answer = probe(channel);
+            async move { answer.await.map(drop) }.boxed()
+        };
+        Self { probe: Some(Arc::new(probe)), ..self }
+    }
+
+    /// A caller for another group on the same nodes. It shares the connections, and remembers its own leader. It has no
+    /// [probe](Self::with_probe) yet, because a probe asks about one group.
     pub fn another_group(&self) -> Self {
         Self::beginning_at(self.current(), self.nodes.clone())
     }
@@ -255,7 +276,7 @@ impl Leader {
         }
     }
 
-    /// Sends the call to a node other than `silent`, unless another call is doing that. The node answers it, or names its leader.
+    /// Asks a node other than `silent`, unless another call is doing that. The node leads, or names its leader.
     async fn probe(&self, silent: &Arc<Node>, call: &mut RawCall) -> Option<RawResponse> {
         let Ok(mut turn) = self.group.probe_turn.try_lock() else {
             tokio::time::sleep(PAUSE.max).await;
@@ -263,13 +284,12 @@ impl Leader {
         };
         let (started, probed) = (Instant::now(), self.nodes.next(&mut turn, silent));
         if !Arc::ptr_eq(&probed, silent) {
-            let mut probe = call.duplicate();
-            probe.options.deadline = probe.options.deadline.min(Deadline::after(started, PROBE_AFTER));
-            match probed.channel.call(probe).await {
-                Ok(response) => {
+            match self.ask(&probed, call).await {
+                Ok(Some(response)) => {
                     self.found(silent, probed.clone());
                     return Some(response);
                 }
+                Ok(None) => self.found(silent, probed.clone()),
                 Err(status) => self.nodes.hinted(&status).into_iter().for_each(|node| self.found(silent, node)),
             }
         }
@@ -277,6 +297,19 @@ impl Leader {
             tokio::time::sleep_until((started + PROBE_AFTER).into()).await;
         }
         None
+    }
+
+    /// Succeeds if `node` leads. Without a probe, it has then also answered the call.
+    async fn ask(&self, node: &Node, call: &mut RawCall) -> Result<Option<RawResponse>, Status> {
+        if let Some(probe) = &self.probe {
+            let answer = tokio::time::timeout(PROBE_AFTER, probe(node.channel.clone())).await;
+            answer.map_err(|_| Status::deadline_exceeded("the probe has no answer"))??;
+            return Ok(None);
+        }
+
+        let mut copy = call.duplicate();
+        copy.options.deadline = copy.options.deadline.min(Deadline::after(Instant::now(), PROBE_AFTER));
+        node.channel.call(copy).await.map(Some)
     }
 }
 

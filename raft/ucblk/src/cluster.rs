@@ -7,13 +7,13 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use ucrpc::{Backoff, Code, Status};
+use ucrpc::{Address, Backoff, Code, Status};
 use ucrpc_openraft::Leader;
 
 use crate::access::Access;
 use crate::proto::node_client::NodeClient;
 use crate::proto::volume_client::VolumeClient;
-use crate::proto::{Empty, Identity, Members, NodeInfo, ReplicaInfo, Role};
+use crate::proto::{Empty, Identity, Members, NodeInfo, ReplicaInfo, Role, VolumeId};
 
 /// The timeout of a call that must reach a leader.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -50,19 +50,29 @@ impl Cluster {
         Self { addresses, access, nodes: Mutex::default() }
     }
 
-    /// A view that begins with other nodes, and has connections of its own.
-    pub(crate) fn at(&self, addresses: Vec<String>) -> Self {
-        Self::new(addresses, self.access.clone())
-    }
-
-    /// The client of one node.
+    /// The client of one node, for small calls. It takes TCP for an `auto://` address, because a connection over RDMA costs the node
+    /// firmware commands on raft's thread, and a share of its worker.
     pub fn node(&self, address: &str) -> Result<NodeClient, Status> {
         let mut nodes = self.nodes.lock().unwrap();
         if !nodes.contains_key(address) {
-            let channel = self.access.dial(address).timeout(PATIENCE).reconnect(Backoff::default()).connect_lazy()?;
-            nodes.insert(address.to_owned(), NodeClient::new(channel));
+            let client = match address.parse().and_then(Address::with_override) {
+                Ok(Address::Auto(at)) => self.dial(&Address::Tcp(at).to_string())?,
+                _ => self.dial(address)?,
+            };
+            nodes.insert(address.to_owned(), client);
         }
         Ok(nodes[address].clone())
+    }
+
+    /// A client of one node with a new channel, which takes the fastest transport of its address.
+    pub(crate) fn dial(&self, address: &str) -> Result<NodeClient, Status> {
+        let channel = self.access.dial(address).timeout(PATIENCE).reconnect(Backoff::default()).connect_lazy()?;
+        Ok(NodeClient::new(channel))
+    }
+
+    /// Closes the channels to the nodes that a survey has not asked, such as those that were replaced.
+    pub(crate) fn keep_only(&self, survey: &Survey) {
+        self.nodes.lock().unwrap().retain(|address, _| survey.0.iter().any(|(asked, _)| asked == address));
     }
 
     /// Asks one node about itself.
@@ -72,7 +82,12 @@ impl Cluster {
 
     /// Asks the command's nodes, and then the other members of their volumes.
     pub async fn survey(&self) -> Survey {
-        let (mut survey, mut next) = (Survey(Vec::new()), self.addresses.clone());
+        self.survey_from(self.addresses.clone()).await
+    }
+
+    /// Does the same, but begins with other nodes.
+    pub(crate) async fn survey_from(&self, addresses: Vec<String>) -> Survey {
+        let (mut survey, mut next) = (Survey(Vec::new()), addresses);
         let has_answer = watch::Sender::new(false);
         let late = || async {
             let _ = has_answer.subscribe().wait_for(|has_answer| *has_answer).await;
@@ -113,7 +128,10 @@ impl Cluster {
         let addresses = first.into_iter().chain(&members).map(|member| member.address.as_str());
         let addresses: Vec<_> =
             if members.is_empty() { found.replicas.iter().map(|at| at.0).collect() } else { addresses.collect() };
-        Leader::new(addresses, move |address| access.dial(address)).map(VolumeClient::new)
+
+        let volume = VolumeId { volume: found.volume.id };
+        let probe = move |channel| VolumeClient::new(channel).inspect(volume).into_future();
+        Ok(VolumeClient::new(Leader::new(addresses, move |address| access.dial(address))?.with_probe(probe)))
     }
 }
 

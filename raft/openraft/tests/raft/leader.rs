@@ -257,6 +257,40 @@ async fn repeatable_calls_leave_a_frozen_leader() {
     assert_eq!(frozen.calls(), 20);
 }
 
+fn with_probe(client: &RegisterClient<Leader>) -> RegisterClient<Leader> {
+    let probe =
+        |channel| RegisterClient::new(channel).read(Empty {}).metadata("name", "probe").timeout(PATIENCE).into_future();
+    RegisterClient::new(client.caller().clone().with_probe(probe))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_a_probe_only_leaders_get_the_data() {
+    for is_named in [false, true] {
+        let [frozen, mute, unknown] = [Role::Silent, Role::Silent, Role::Leads].map(Mock::new);
+        let follower = Mock::new(follows(&frozen.address));
+        let client = with_probe(&client(&[&frozen.address, &mute.address, &follower.address]));
+
+        let call = || client.read(Empty {}).metadata("name", "data").attachment(Bytes::from("mine")).timeout(PATIENCE);
+        let (replies, ()) = tokio::join!(join_all((0..5).map(|_| call().into_future())), async {
+            until("both others are asked twice", || frozen.calls() == 5 && mute.calls() > 1 && follower.calls() > 1)
+                .await;
+            follower.set(if is_named { follows(&unknown.address) } else { Role::Leads });
+        });
+
+        replies.into_iter().for_each(|reply| assert_eq!(reply.unwrap().attachment(), "mine"));
+        let copies = [frozen, mute, follower, unknown].map(|mock| mock.calls_named("data"));
+        assert_eq!(copies, if is_named { [5, 0, 0, 5] } else { [5, 0, 5, 0] });
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_group_does_not_use_the_probe() {
+    let [frozen, next] = [Role::Silent, Role::Leads].map(Mock::new);
+    let other = with_probe(&client(&[&frozen.address, &next.address])).caller().another_group();
+    RegisterClient::new(other).read(Empty {}).timeout(PATIENCE).await.unwrap();
+    assert_eq!(next.calls_named("probe"), 0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_leader_gets_no_call_twice() {
     let slow = Mock::new(Role::Silent);

@@ -173,6 +173,10 @@ async fn a_client_finds_the_leader_but_may_not_call_the_raft_service() -> Result
     register.write(Empty {}).attachment(Bytes::from("hello")).await?;
     assert_eq!(register.read(Empty {}).await?.attachment(), "hello");
 
+    let leader = Leader::new(&addresses, |address| Channel::builder(address))?
+        .with_probe(|channel| RegisterClient::new(channel).read(Empty {}).into_future());
+    assert_eq!(RegisterClient::new(leader).read(Empty {}).await?.attachment(), "hello");
+
     let follower = RegisterClient::new(Leader::new(&addresses[..1], |address| Channel::builder(address))?);
     nodes[0].1.wait(Some(PATIENCE)).applied_index_at_least(Some(2), "the write").await?;
     assert_eq!(follower.read(Empty {}).await?.attachment(), "hello");

@@ -65,7 +65,8 @@ pub(super) async fn copy(cluster: &Cluster, found: &Found<'_>, target: &impl Tar
         let proposed = cluster.leader(found)?.propose(Proposal { volume, change }).timeout(PATIENCE).await;
         let index = proposed.context("the volume has no leader")?.index;
         let request = SnapshotRequest { volume, index, generation: info.generation, size };
-        let failure = match cluster.node(address)?.snapshot(request).await {
+        let source = cluster.dial(address)?;
+        let failure = match source.snapshot(request).await {
             Ok(parts) => {
                 say(format!("copying {} from {address}, as it is now", found.volume.name));
                 let Some(failure) = receive(parts, size, target).await? else { return Ok(()) };

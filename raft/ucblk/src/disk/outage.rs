@@ -60,8 +60,9 @@ impl OpenVolume {
 
     async fn survey(&self, cluster: &Cluster, round: usize) {
         let members = self.members.lock().unwrap().clone();
-        let cluster = cluster.at(members.iter().map(|member| member.address.clone()).collect());
-        let survey = cluster.survey().await;
+        let survey = cluster.survey_from(members.iter().map(|member| member.address.clone()).collect()).await;
+        cluster.keep_only(&survey);
+
         let Some(found) = survey.volumes().into_iter().find(|found| found.volume.id == self.volume.id) else {
             // A node with an empty directory has another id, so only nodes that have had the volume count.
             let nodes = survey.nodes();

@@ -5,6 +5,7 @@
 //! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine. `UCBLK_TROUBLES=N` adds N seeded cases with two troubles each.
 
 mod bed;
+mod card;
 mod commands;
 mod cut;
 mod faults;
@@ -85,6 +86,10 @@ fn main() -> ExitCode {
         block_on(guest::run(&role));
         return ExitCode::SUCCESS;
     }
+    if std::env::var_os(card::INSIDE).is_some() {
+        block_on(card::run());
+        return ExitCode::SUCCESS;
+    }
     let mut trials = cases![
         history::is_linearizable_under_faults("tcp"),
         history::is_linearizable_under_faults("auto"),
@@ -141,6 +146,7 @@ fn main() -> ExitCode {
         snapshots::files_and_volumes_stay_sparse_and_no_half_copy_stays,
         snapshots::a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots,
         snapshots::scattered_blocks_cost_few_reads(64),
+        sick::a_waiting_owner_repeats_neither_connections_nor_data,
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -163,6 +169,7 @@ fn main() -> ExitCode {
         syncs::status_notices_a_dead_disk_below_a_quiet_volume,
         syncs::slow_disks_elect_a_leader,
         syncs::a_slow_disk_causes_no_election,
+        card::writes_survive_a_killed_leader_and_pulled_cables("verbs"),
         tools::fio_and_qemu_verify_while_leaders_die,
         snapshots::only_a_raw_image_is_a_source,
         commands::metrics_show_a_lost_replica_and_a_lost_quorum,
@@ -175,6 +182,7 @@ fn main() -> ExitCode {
             idle::resting_followers_replace_a_leader("stopped"),
             snapshots::scattered_blocks_cost_few_reads(2048),
             idle::two_hundred_volumes_cost_little,
+            card::writes_survive_a_killed_leader_and_pulled_cables("connectx"),
             tools::ext4_stays_clean_while_leaders_die,
             history::is_linearizable_under_faults("ucx"),
             tools::qemu_and_libnbd_skip_the_holes,

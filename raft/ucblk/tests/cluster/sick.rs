@@ -1,11 +1,11 @@
 //! Outages, sick nodes and full disks make a client wait, and end no volume.
 
 use std::io::ErrorKind;
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use ucblk::access::Access;
+use ucblk::access::{Access, Adjust};
 use ucblk::cluster::{Cluster, PATIENCE};
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
@@ -70,6 +70,39 @@ pub async fn a_follower_leads_for_an_owner_that_cannot_reach_the_leader() {
     UNREACHABLE.set(bed.address(leader)).unwrap();
     watched(&disk, &cluster, write(&disk, 0, 1)).await.unwrap();
     assert_ne!(bed.leader().await, leader);
+}
+
+pub async fn a_waiting_owner_repeats_neither_connections_nor_data() {
+    /// Each new channel and each call, with its address.
+    static SEEN: Mutex<Vec<String>> = Mutex::new(Vec::new());
+    struct Link(String);
+    impl ClientInterceptor for Link {
+        fn request(&self, call: &mut RawCall) -> Result<(), Status> {
+            SEEN.lock().unwrap().push(format!("{} {}", call.method.method, self.0));
+            Ok(())
+        }
+    }
+    let adjust: Adjust = |to, channel| {
+        SEEN.lock().unwrap().push(format!("channel {to}"));
+        channel.interceptor(Link(to.to_owned()))
+    };
+    let seen = |text: &str| SEEN.lock().unwrap().iter().filter(|line| line.contains(text)).count();
+
+    // Within this timeout, the leader stays.
+    let mut bed = Bed::new("auto", "--election-timeout 60000").with_volume("1M").await;
+    let cluster = Cluster::new(bed.cluster().addresses, Access { adjust: Some(adjust), ..Access::default() });
+    let disk = OpenVolume::open(&cluster, &cluster.survey().await.find("v").unwrap(), false).await.unwrap();
+    let followers = bed.others(bed.leader().await);
+    followers.iter().for_each(|node| bed.kill(*node));
+
+    let proposals = seen("Propose ");
+    let outage = async {
+        eventually("two surveys have ended", async || (seen("ReportWait ") >= 2).then_some(())).await;
+        assert_eq!(seen("Propose "), proposals + 1);
+        bed.start(&followers).await;
+    };
+    tokio::join!(watched(&disk, &cluster, write(&disk, 0, 1)), outage).0.unwrap();
+    assert_eq!(["channel auto:", "channel tcp:", "Describe auto:"].map(seen), [3, 3, 0]);
 }
 
 pub async fn a_read_error_stops_the_replica_and_reaches_no_client() {
