@@ -109,6 +109,8 @@ pub(crate) const DISK_TOOLS: Need = debian("fio qemu-utils libnbd-bin fuse3 e2fs
         "fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V && strace -V",
     )
 });
+/// Debian 12's rclone cannot play an S3 server.
+pub(crate) const RCLONE: Need = conda("rclone", "rclone=1.73", || tools().join("rclone/bin/rclone").exists());
 pub(crate) const NBD_CLIENT: Need = debian("nbd-client", || works("/usr/sbin/nbd-client --version"));
 pub(crate) const IPERF: Need = debian("iperf3", || works("iperf3 --version"));
 pub(crate) const POSTGRES: Need =

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
-    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, REDIS, ROOT, SHELLCHECK, TORCH, UCX,
-    UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, RCLONE, REDIS, ROOT, SHELLCHECK,
+    TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -243,20 +243,21 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft",
-        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU and ext4",
-        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY, PROMETHEUS],
+        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU, ext4, the card and S3",
+        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY, PROMETHEUS, NEW_VERBS_UCX, IPROUTE, RCLONE],
         builds: &[
             "sh xtask/scripts/raft.sh build",
             // This also checks the documentation.
             "CARGO_TARGET_DIR=target/lint cargo run --quiet -p xtask --features api -- api --check --raft",
             "sh xtask/scripts/raft-released.sh",
         ],
-        lines: &["sh xtask/scripts/raft.sh test", "cargo xtask dry-run --raft"],
+        lines: &["sh xtask/scripts/raft.sh test", "bash xtask/scripts/raft-backups.sh", "cargo xtask dry-run --raft"],
         long: Long::Runs(&[
             // It needs tonic, and with that other features of most dependencies.
             "cd raft && cargo clippy --locked -p raft-bench --all-targets -- -D warnings",
             "UCRPC_LONG=1 sh xtask/scripts/raft-released.sh",
             "UCRPC_LONG=1 sh xtask/scripts/raft.sh test",
+            "bash xtask/scripts/raft-backups.sh",
         ]),
         ..STEP
     },
