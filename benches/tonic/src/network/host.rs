@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::os::{fd::AsRawFd, unix::fs::OpenOptionsExt};
-use std::{io, process::Command};
+use std::{io, process::Command, thread, time::Duration};
 
 use crate::Result;
 
@@ -44,6 +44,18 @@ impl Host {
     pub(crate) fn enter(&self) -> io::Result<()> {
         // SAFETY: The descriptor is open, and the call changes only where the thread makes its later sockets.
         check(unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWNET) })
+    }
+
+    /// Gives closed sockets ten seconds to end. Without the link, they would keep their buffers for minutes, and slow later programs.
+    pub(crate) fn wait_for_sockets(&self) -> io::Result<()> {
+        self.enter()?;
+        for _ in 0..100 {
+            if fs::read_to_string("/proc/thread-self/net/sockstat")?.contains("TCP: inuse 0 ") {
+                break;
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
+        Ok(())
     }
 
     /// Each read or write is one IP packet, and none blocks.

@@ -83,7 +83,9 @@ fn compare(name: &str, network: Network) -> Result<()> {
 
 /// Runs a program between two new hosts, and returns its bytes a second.
 fn measure(network: Network, program: Program) -> Result<f64> {
-    let (client, server) = (Host::new(CLIENT, SERVER, network.buffers)?, Host::new(SERVER, CLIENT, network.buffers)?);
+    // Many large buffers would exhaust the kernel's memory for TCP, which all namespaces share.
+    let buffers = network.buffers.filter(|_| !matches!(program, Program::Sockets(2..)));
+    let (client, server) = (Host::new(CLIENT, SERVER, buffers)?, Host::new(SERVER, CLIENT, buffers)?);
     let _link = Link::start(network, [client.device()?, server.device()?]);
 
     let start = |host: &Host, role| -> Result<Worker> {
@@ -92,7 +94,12 @@ fn measure(network: Network, program: Program) -> Result<f64> {
         host.enter()?;
         Ok(Worker::start(&mut command)?)
     };
-    let mut server = start(&server, "--server")?;
-    server.line(Duration::from_secs(30))?;
-    Ok(start(&client, "--client")?.line(Duration::from_secs(120))?.trim().parse()?)
+    let mut serving = start(&server, "--server")?;
+    serving.line(Duration::from_secs(30))?;
+    let rate = start(&client, "--client")?.line(Duration::from_secs(120));
+    drop(serving);
+
+    client.wait_for_sockets()?;
+    server.wait_for_sockets()?;
+    Ok(rate?.trim().parse()?)
 }

@@ -1,15 +1,14 @@
 //! The servers and their clients. All have default settings, except that ucrpc's server is concurrent and its calls may take long.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
 use futures_util::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::{Endpoint, Server, server::TcpIncoming};
 use tonic::tunnel::Route;
 
@@ -18,8 +17,11 @@ use crate::{Result, host::SERVER, service::Service};
 
 const MESSAGE: usize = 1 << 20;
 const ENDLESS: Batches = Batches { count: u64::MAX, size: MESSAGE as u64 };
-const CALLERS: usize = 96;
 const WIDE_WINDOW: u32 = 64 << 20;
+
+/// Enough to fill each library's windows. HTTP/2 interleaves its calls, so with more of them hardly any would end in time.
+const CALLERS: usize = 96;
+const TONIC_CALLERS: usize = 4;
 
 /// Windows and flows grow during the first of these.
 const WARM_UP: Duration = Duration::from_secs(30);
@@ -48,11 +50,11 @@ impl Program {
     pub(crate) async fn serve(self) -> Result<()> {
         match self {
             Self::Sockets(_) => {
-                let listener = TcpListener::bind(address())?;
+                let listener = TcpListener::bind(address()).await?;
                 println!("listening");
                 loop {
-                    let (mut socket, message) = (listener.accept()?.0, vec![7; MESSAGE]);
-                    thread::spawn(move || while socket.write_all(&message).is_ok() {});
+                    let (mut socket, message) = (listener.accept().await?.0, vec![7; MESSAGE]);
+                    tokio::spawn(async move { while socket.write_all(&message).await.is_ok() {} });
                 }
             }
             Self::Stream | Self::Calls => {
@@ -86,18 +88,12 @@ impl Program {
 
     async fn load(self) -> Result<()> {
         match self {
-            Self::Sockets(count) => {
-                let (report, mut ends) = tokio::sync::mpsc::unbounded_channel();
-                for report in vec![report; count] {
-                    thread::spawn(move || report.send(read_socket()));
-                }
-                ends.recv().await.ok_or("there is no socket")?
-            }
+            Self::Sockets(count) => try_join_all((0..count).map(|_| read_socket())).await.map(drop),
             Self::Stream | Self::Calls => {
                 let channel = ucrpc::Channel::builder(format!("auto://{}", address())).timeout(10 * WARM_UP);
                 let client = rewritten::source_client::SourceClient::new(channel.connect().await?);
                 if self == Self::Calls {
-                    return call(async |data| Ok(client.echo(data).await?.into_message())).await;
+                    return call(CALLERS, async |data| Ok(client.echo(data).await?.into_message())).await;
                 }
                 download(client.get(ENDLESS).await?).await
             }
@@ -116,7 +112,7 @@ impl Program {
 
                 let mut client = SourceClient::new(channel);
                 if self == Self::TonicCalls {
-                    return call(async |data| Ok(client.clone().echo(data).await?.into_inner())).await;
+                    return call(TONIC_CALLERS, async |data| Ok(client.clone().echo(data).await?.into_inner())).await;
                 }
                 download(client.get(ENDLESS).await?.into_inner()).await
             }
@@ -124,9 +120,9 @@ impl Program {
     }
 }
 
-fn read_socket() -> Result<()> {
-    let (mut socket, mut buffer) = (TcpStream::connect(address())?, vec![0; MESSAGE]);
-    while let len @ 1.. = socket.read(&mut buffer)? {
+async fn read_socket() -> Result<()> {
+    let (mut socket, mut buffer) = (TcpStream::connect(address()).await?, vec![0; MESSAGE]);
+    while let len @ 1.. = socket.read(&mut buffer).await? {
         RECEIVED.fetch_add(len, Relaxed);
     }
     Ok(())
@@ -148,7 +144,7 @@ where
     Ok(())
 }
 
-async fn call(echo: impl AsyncFn(Data) -> Result<Data>) -> Result<()> {
+async fn call(callers: usize, echo: impl AsyncFn(Data) -> Result<Data>) -> Result<()> {
     let body = Bytes::from(vec![7; MESSAGE]);
     let caller = async |_| -> Result<()> {
         for number in 0..u64::MAX {
@@ -156,5 +152,5 @@ async fn call(echo: impl AsyncFn(Data) -> Result<Data>) -> Result<()> {
         }
         Ok(())
     };
-    try_join_all((0..CALLERS).map(caller)).await.map(drop)
+    try_join_all((0..callers).map(caller)).await.map(drop)
 }
