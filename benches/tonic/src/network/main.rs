@@ -1,7 +1,7 @@
 //! Compares ucrpc with plain sockets and tonic on an emulated network. It needs Linux, root and `ip`.
 //!
 //! `cargo run --release -p tonic-swap --bin network` measures all [`NETWORKS`]. Arguments select those whose names contain them.
-//! The links are slow, so that the processor does not matter: a window limits the bytes of a round trip, however long that takes.
+//! The links are slow, so that an idle processor keeps up: a window limits the bytes of a round trip, however long that takes.
 
 mod host;
 mod link;
