@@ -3,7 +3,8 @@
 //! A side connection is only another path for frames. It has no calls, streams, identity or limits of its own, and its frames are
 //! treated like those of the main connection. Its copies, encryption and system calls happen on [dispatchers of their own](dispatchers).
 //!
-//! Over RDMA, most large frames need no copy, and stay on the main connection as far as [`pacing`] allows.
+//! Over RDMA, most large frames need no copy, and stay on the main connection as far as its window allows. Shorter blocks
+//! wait for the same window, and never take a side connection.
 //!
 //! A concurrent server offers one when it sees a large frame, and the client joins it with the offer's token. [`Sides`] has that
 //! protocol for both ends, [`Path`] chooses a connection for each frame of an outbox, and `docs/wire-format.md` has the bytes.
@@ -19,7 +20,6 @@ mod dispatchers;
 mod flows;
 mod growth;
 mod idleness;
-mod pacing;
 mod path;
 mod route;
 mod set;
@@ -39,10 +39,13 @@ pub(crate) const LARGE: u64 = 128 << 10;
 /// The same for the frames of a stream, which come in a row. The stream moves when such frames add up to [`LARGE`].
 pub(crate) const LARGE_IN_STREAM: u64 = 32 << 10;
 
+/// Over RDMA, the frame of a call is a block from this many bytes on, which small calls may pass.
+pub(crate) const BLOCK: u64 = 16 << 10;
+
 /// Lets the peer's independent calls pass the bodies that an RDMA card is still reading. The server must be one that offers side connections.
+/// The first time, this returns a control message, which tells a client that it may do the same.
 #[inline]
-pub(crate) fn allow_passing(main: &ucrpc_transport::Sender) {
-    if let Some(reads) = ucrpc_transport::__private::card_reads(main) {
-        reads.allow_passing(crate::wire::plain::is_independent);
-    }
+pub(crate) fn allow_passing(main: &ucrpc_transport::Sender) -> Option<ucrpc_transport::Frame> {
+    let reads = ucrpc_transport::__private::card_reads(main)?;
+    reads.allow_passing(crate::wire::plain::is_independent).then(|| control::Control::Alive.to_frame())
 }

@@ -178,8 +178,7 @@ fn a_call_whose_time_has_run_out_gets_no_handler(bed: &Bed) {
 /// A device of the tests counts the sends of both sides. Elsewhere the server counts its own, which are half of them.
 fn small_calls_share_sends(bed: &Bed) {
     const IN_FLIGHT: u64 = 32;
-    const ROUNDS: u64 = 16;
-    const ATTEMPTS: usize = 30;
+    const ROUNDS: usize = 41;
     here(bed, counting(|_, _| Ok(())), RetryOn::Never, async |server, client| {
         let sends = || {
             if has_counters() {
@@ -189,35 +188,31 @@ fn small_calls_share_sends(bed: &Bed) {
             }
         };
         // Over UD, each packet of a batch is a send, and so is each acknowledgement. In an emulated guest, few calls fit into a turn.
-        let calls = IN_FLIGHT * ROUNDS;
         let is_guest = has_counters() && std::env::var_os("CARD_FABRIC").is_none();
-        let most = if is_guest || bed.backend.name == "ucx-ud" { calls * 3 / 4 } else { calls / 4 };
+        let most = if is_guest || bed.backend.name == "ucx-ud" { IN_FLIGHT * 3 / 4 } else { IN_FLIGHT / 4 };
 
-        // A thread that loses its core ends its turn early, and the callers then stay in smaller groups. Without batches, every attempt
-        // takes two sends for each call.
-        let mut attempts = Vec::new();
-        while !attempts.last().is_some_and(|sends| (1..=most).contains(sends)) {
-            assert!(attempts.len() < ATTEMPTS, "{attempts:?} sends for {calls} calls");
-
+        // A thread that loses its core ends its turn early, so the median counts. Without batches, each call takes two sends.
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
             let before = sends();
             let (done, mut finished) = tokio::sync::mpsc::channel::<()>(1);
             for _ in 0..IN_FLIGHT {
                 let (client, done) = (client.clone(), done.clone());
-                let calls = async move {
-                    for _ in 0..ROUNDS {
-                        let request = EchoRequest { payload: vec![7; 64].into(), ..EchoRequest::default() };
-                        assert_eq!(client.echo(request).await.unwrap().payload.len(), 64);
-                    }
+                let call = async move {
+                    let request = EchoRequest { payload: vec![7; 64].into(), ..EchoRequest::default() };
+                    assert_eq!(client.echo(request).await.unwrap().payload.len(), 64);
                     done.send(()).await.unwrap();
                 };
-                ucrpc::transport::spawn_local(calls).unwrap();
+                ucrpc::transport::spawn_local(call).unwrap();
             }
             drop(done);
             for _ in 0..IN_FLIGHT {
                 finished.recv().await.expect("every caller finishes");
             }
-            attempts.push(sends() - before);
+            rounds.push(sends() - before);
         }
-        println!("{attempts:?} sends for {calls} calls");
+        rounds.sort_unstable();
+        println!("{rounds:?} sends for {IN_FLIGHT} calls");
+        assert!((1..=most).contains(&rounds[ROUNDS / 2]));
     });
 }

@@ -2,6 +2,7 @@
 //!
 //! Before UCX 1.19, the same cases test UCX's rendezvous. The card fails a case that uses a dead key.
 
+mod passing;
 mod server;
 
 use std::{ops::Range, time::Duration};
@@ -27,6 +28,7 @@ const BLOCK: Range<usize> = 0..64 * KIB;
 const NEVER: Duration = Duration::from_secs(3600);
 
 const PASSING: &str = "a_small_call_passes_a_block_only_at_a_concurrent_server_and_a_cancellation_never";
+const QUEUE: &str = "a_small_call_passes_a_deep_queue_of_blocks";
 const ABANDONED: &str = "a_peer_that_resumes_after_the_close_reads_no_reused_memory";
 const UNREGISTERED: &str = "a_target_that_cannot_be_registered_gets_its_bytes";
 const SEEDED: &str = "every_byte_is_right_with_seed_";
@@ -35,7 +37,11 @@ pub fn trials() -> Vec<Trial> {
     let names =
         (0..scaled(2, 20)).map(|seed| format!("{SEEDED}{seed}")).chain([ABANDONED, UNREGISTERED].map(String::from));
     let passing = child::trial(format!("blocks/{PASSING}"), &[("CARD_DELAY_NS", "10000000")]);
-    names.map(|name| child::trial(format!("blocks/{name}"), &[("CARD_DELAY_NS", "100000")])).chain([passing]).collect()
+    let queue = child::trial(format!("blocks/{QUEUE}"), &[("CARD_DELAY_NS", "4000000")]);
+    names
+        .map(|name| child::trial(format!("blocks/{name}"), &[("CARD_DELAY_NS", "100000")]))
+        .chain([passing, queue])
+        .collect()
 }
 
 pub async fn run(name: &str) {
@@ -44,7 +50,8 @@ pub async fn run(name: &str) {
         .expect("the card fakes the limit");
 
     match name {
-        PASSING => pass().await,
+        PASSING => passing::pass_one_block().await,
+        QUEUE => passing::pass_a_queue().await,
         ABANDONED => abandon().await,
         UNREGISTERED => receive_unregistered().await,
         "serve" => server::serve().await,
@@ -68,6 +75,12 @@ fn signal(peer: &Peer, signal: Signal) {
 
 /// Returns when both sides have seen a block, and have offered direct reads if they can.
 async fn connect(channel: ChannelBuilder) -> EchoClient {
+    let client = dial(channel).await;
+    client.echo(request("echo", &BLOCK)).attachment(CONTENT.slice(BLOCK)).await.expect("a call");
+    client
+}
+
+async fn dial(channel: ChannelBuilder) -> EchoClient {
     let mut config = store::connection(PATIENCE / 2);
     config.linger = Duration::from_millis(10);
     let channel = channel.transport(config).timeout(PATIENCE).connect().await.expect("a connection");
@@ -75,37 +88,7 @@ async fn connect(channel: ChannelBuilder) -> EchoClient {
 
     let client = EchoClient::new(channel);
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
-    client.echo(request("echo", &BLOCK)).attachment(CONTENT.slice(BLOCK)).await.expect("a call");
     client
-}
-
-async fn pass() {
-    for (environment, attempts, passes) in [(&[("ORDERED", "1")][..], 3, false), (&[], 100, true)] {
-        let mut server = Peer::start_with("blocks", "serve", environment);
-        let client = connect(Channel::builder(server.read_address())).await;
-        let block = in_new_region(&CONTENT[BLOCK]).await;
-
-        // A caller that loses its core between the two calls is too late to pass.
-        let mut has_passed = false;
-        for _ in 0..attempts {
-            let calls = [block.clone(), Bytes::new()]
-                .map(|body| client.echo(request("ignore", &BLOCK)).attachment(body).into_future());
-            futures_util::future::try_join_all(calls).await.expect("both calls");
-            has_passed = ask(&mut server, "last length") > 0;
-            if has_passed {
-                break;
-            }
-        }
-        assert_eq!(has_passed, passes);
-
-        _ = timeout(
-            Duration::ZERO,
-            client.echo(request("stay", &BLOCK)).timeout(NEVER).attachment(block.clone()).into_future(),
-        )
-        .await;
-        client.echo(request("echo", &BLOCK)).attachment(block).await.expect("a call");
-        until("the handler is cancelled", || ask(&mut server, "staying") == 0).await;
-    }
 }
 
 async fn abandon() {
@@ -169,7 +152,8 @@ async fn make_calls(client: EchoClient, mut random: Rng, calls: usize) {
             content = if random.u8(..4) == 0 { CONTENT.clone() } else { in_new_region(&CONTENT).await };
         }
 
-        let len = [1, 16 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 300 * KIB][random.usize(..6)] - 1 + random.usize(..3);
+        let len = [1, 16 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, 300 * KIB][random.usize(..7)] - 1
+            + random.usize(..3);
         let start = random.usize(..CONTENT.len() - len);
         let block = start..start + len;
         let command = ["echo", "echo", "echo", "get", "get", "get", "ignore", "stay", "renew"][random.usize(..9)];
@@ -212,7 +196,7 @@ async fn draw(seed: u64) {
         let mut victim = Peer::start_with("blocks", "victim", &[("SERVER", &address)]);
         assert_eq!(victim.read_line(), "connected");
         for fate in [[Signal::CONT, Signal::STOP][random.usize(..2)], Signal::KILL] {
-            let callers = random.usize(1..64);
+            let callers = random.usize(1..160);
             make_calls_at_once(&client, &mut random, callers, 400 / callers).await;
             signal(&victim, fate);
         }

@@ -77,6 +77,7 @@ const TABLE: &[Row] = &[
     Row { shape: Heap,     len: 4 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Heap,     len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 1, fetches: 1 },
     Row { shape: Region,   len: 16 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+    Row { shape: Region,   len: MIB / 4,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Pages,    len: 8 * MIB,  trips: 12..=16, sends: 257, reads: 128..=256, copies: 0..=0, registrations: 0, fetches: 128 },
     Row { shape: Field,    len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 3..=4, registrations: 0, fetches: 0 },
@@ -165,11 +166,12 @@ fn check(row: &Row, calls: &[Cost]) {
 
     // Each call's number of trips is an upper bound, so the least one is the best.
     assert!(row.trips.contains(&sorted(|cost| cost.trips)[0]), "trips: {calls:?}");
-    // A direct read is not split, and the receipt for a request leaves with its response.
-    let is_direct = store::reads_directly() && (16 * KIB..=128 * KIB).contains(&row.len);
+    // The receipt for a direct read of a request leaves with its response. Only a long one is split, over the card's two queue pairs.
+    let longest = if store::ucx_version() >= (1, 20, 0) { 256 * KIB } else { 128 * KIB };
+    let is_direct = store::reads_directly() && (16 * KIB..=longest).contains(&row.len);
     let saved = u64::from(is_direct && !matches!(row.shape, Download));
     assert_eq!(median(|cost| cost.sends), row.sends - saved, "sends: {calls:?}");
-    assert!(!is_direct || median(|cost| cost.reads) == 1, "reads: {calls:?}");
+    assert!(!is_direct || median(|cost| cost.reads) == row.len.div_ceil(128 * KIB) as u64, "reads: {calls:?}");
     assert!(row.reads.contains(&median(|cost| cost.reads)), "reads: {calls:?}");
     assert!(row.copies.contains(&median(|cost| cost.copies)), "copies: {calls:?}");
 

@@ -6,9 +6,11 @@ use libtest_mimic::Trial;
 use testkit::child;
 use ucrpc::Bytes;
 
+use crate::counts::Counts;
 use crate::store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request};
 
-const CASES: [&str; 2] = ["a_port_that_is_down_is_passed_over", "hosts_on_separate_fabrics_use_tcp"];
+const CASES: [&str; 3] = [TWO_PORTS, "a_port_that_is_down_is_passed_over", "hosts_on_separate_fabrics_use_tcp"];
+const TWO_PORTS: &str = "blocks_load_two_ports_equally";
 const EFA: &str = "ucx_takes_a_port_of_efa_only_if_the_user_names_it";
 
 pub fn trials() -> Vec<Trial> {
@@ -51,6 +53,30 @@ fn read_bytes(host: &str, card: &str) -> u64 {
     String::from_utf8_lossy(&command.output().expect("cat runs").stdout).trim().parse().expect("a number")
 }
 
+fn load_two_ports() {
+    let host = plant("node1", &[]);
+    assert!(child::Peer::start_with("hosts", "put", &[("CARD_HOST", &host)]).wait().success());
+}
+
+/// The server inherits this process's host.
+async fn put_blocks() {
+    let (server, client) = store::start(&[], PATIENCE / 2).await;
+    let region = store::registered_region(256 << 10).await;
+    let block = region.take(0..region.size()).await.expect("it is free").freeze();
+    client.echo(request("")).attachment(block.clone()).await.expect("a call");
+
+    let before = Counts::of(server.pid());
+    for len in [64 << 10, 256 << 10].repeat(20) {
+        client.echo(request("")).attachment(block.slice(..len)).await.expect("a call");
+    }
+    let counts = Counts::of(server.pid()).since(&before);
+    assert!(!store::reads_directly() || (counts.get("reads") == 40 && counts.get("rdma_sends") < 60), "{counts:?}");
+
+    let [first, second] = ["sim0", "sim1"].map(|card| read_bytes(&std::env::var("CARD_HOST").expect("a host"), card));
+    assert!(first + second > 6 << 20, "{first} and {second}");
+    assert!(!store::reads_directly() || first.abs_diff(second) < 1 << 20, "{first} and {second}");
+}
+
 async fn name_efa_or_not() {
     let host = plant("server", &[]);
     let device = Path::new(&host).join("sys/class/infiniband/sim0/device");
@@ -77,6 +103,8 @@ pub async fn run(case: &str) {
     match case {
         "a_port_that_is_down_is_passed_over" => a_port_that_is_down_is_passed_over().await,
         "hosts_on_separate_fabrics_use_tcp" => hosts_on_separate_fabrics_use_tcp().await,
+        TWO_PORTS => load_two_ports(),
+        "put" => put_blocks().await,
         EFA => name_efa_or_not().await,
         _ => panic!("there is no case {case}"),
     }

@@ -11,7 +11,7 @@ mod sending;
 
 use std::mem::discriminant;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -21,13 +21,13 @@ use ucrpc_transport::__private::{Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
+use self::paced::Paced;
 use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
 use super::flows::{Flows, are_possible};
 use super::growth::Usage;
 use super::idleness::Idleness;
-use super::pacing::{Pacing, Verdict};
 use super::route::Route;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
@@ -50,6 +50,8 @@ pub(crate) struct Sides {
     linger: Duration,
     /// `None` until the first large frame or offer, so that other connections need no memory for it.
     state: Mutex<Option<Box<State>>>,
+    /// A short block waits for the window of an RDMA connection, so later ones queue up behind it.
+    has_waiting_block: AtomicBool,
     /// Wakes the task.
     task: std::sync::OnceLock<Waker>,
 }
@@ -69,14 +71,6 @@ enum Phase {
 struct Offer {
     side: u64,
     token: Token,
-}
-
-/// The large frames that stay on a main connection over RDMA.
-struct Paced {
-    pacing: Pacing,
-    /// The verdict on the last frame that came from the queue of large frames.
-    last: Verdict,
-    alarm: Alarm,
 }
 
 struct State {
@@ -198,7 +192,8 @@ impl Sides {
     /// `None` if the main connection's transport cannot have side connections.
     pub(crate) fn new(main: Sender, role: Role, linger: Duration) -> Option<Arc<Self>> {
         let may_have_flows = are_possible(&main);
-        let sides = Self { main, role, may_have_flows, linger, state: Mutex::default(), task: Default::default() };
+        let (state, has_waiting_block, task) = Default::default();
+        let sides = Self { main, role, may_have_flows, linger, state, has_waiting_block, task };
         let transport = sides.main.transport()?;
         sides.dispatchers().map_or(may_have_flows, |own| own.serve(transport)).then(|| Arc::new(sides))
     }

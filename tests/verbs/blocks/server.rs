@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use ucrpc::{Bytes, CallContext, MemoryRegion, Server, ServerInterceptor, Status, transport::ListenConfig};
+use ucrpc::{Bytes, CallContext, MemoryRegion, Server, Status, transport::ListenConfig};
 
 use crate::{
     child::parent_line,
@@ -39,20 +39,11 @@ struct State {
     wrong_blocks: AtomicUsize,
     /// Each handler that waits for its cancellation has a clone.
     staying: Arc<()>,
-    /// The length of the last request's attachment.
-    last_len: AtomicUsize,
     content: Mutex<Option<Bytes>>,
 }
 
 #[derive(Clone, Default)]
 struct Blocks(Arc<State>);
-
-impl ServerInterceptor for Blocks {
-    fn request(&self, context: &mut CallContext) -> Result<(), Status> {
-        self.0.last_len.store(context.attachment_len(), Relaxed);
-        Ok(())
-    }
-}
 
 impl Echo for Blocks {
     async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
@@ -86,7 +77,7 @@ impl Echo for Blocks {
 pub async fn serve() {
     let blocks = Blocks::default();
     let server = Server::builder().concurrent(std::env::var_os("ORDERED").is_none());
-    let mut server = server.service(EchoServer::new(blocks.clone())).interceptor(blocks.clone());
+    let mut server = server.service(EchoServer::new(blocks.clone()));
     if std::env::var_os("ON_DEMAND").is_some() {
         server = server.attachments_on_demand("ucrpc.example.Echo", "Echo");
     }
@@ -98,7 +89,7 @@ pub async fn serve() {
         match name.trim() {
             "wrong blocks" => println!("{}", blocks.0.wrong_blocks.load(Relaxed)),
             "staying" => println!("{}", Arc::strong_count(&blocks.0.staying) - 1),
-            "last length" => println!("{}", blocks.0.last_len.load(Relaxed)),
+            "side connections" => println!("{}", server.stats().side_connections),
             "connections" => println!("{}", server.monitor().connections().len()),
             _ => panic!("there is no number {name}"),
         }

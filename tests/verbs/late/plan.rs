@@ -8,9 +8,11 @@ pub const SEEDED: &str = "memory_returns_late_enough_with_seed_";
 pub const STUCK: &str = "the_transfers_of_a_full_pair_count_as_stuck_until_it_drains";
 
 /// The cases that aim at one known fault each.
-pub const NAMED: [&str; 7] = [
+pub const NAMED: [&str; 9] = [
     "a_closing_client_keeps_what_its_server_reads",
     "a_closing_server_keeps_what_its_client_reads",
+    "a_closing_client_keeps_what_is_read_over_two_ports",
+    "a_closing_server_keeps_what_is_read_over_two_ports_of_which_one_is_full",
     "no_fragment_of_a_request_arrives_after_its_read_has_ended",
     "no_fragment_of_a_response_arrives_after_its_read_has_ended",
     "a_paused_bystander_keeps_no_memory_of_a_lost_peer",
@@ -26,8 +28,10 @@ pub enum Way {
     Pages,
     Eager,
     EagerList,
-    /// With two ports or before UCX 1.19, this is a rendezvous too.
+    /// Before UCX 1.19, this is a rendezvous too.
     Direct,
+    /// It takes two queue pairs of one port.
+    SplitDirect,
     Rendezvous,
     Parts,
     PartsWithLead,
@@ -71,6 +75,7 @@ impl Body {
             Way::Eager => &[12_000],
             Way::EagerList => &[3000, 4000, 5000],
             Way::Direct => &[64 * KIB],
+            Way::SplitDirect => &[200 * KIB],
             Way::Rendezvous => &[300 * KIB],
             Way::Parts => &[200 * KIB; 3],
             Way::PartsWithLead => &[100, 200 * KIB, 200 * KIB],
@@ -174,6 +179,8 @@ impl Plan {
         let plans: [Self; NAMED.len()] = [
             blocks(Side::Client, End::Socket(Side::Client)),
             blocks(Side::Server, End::Socket(Side::Server)),
+            Self { ports: 2, ..blocks(Side::Client, End::Socket(Side::Client)) },
+            Self { ports: 2, is_full: true, ..blocks(Side::Server, End::Socket(Side::Server)) },
             fragments(Side::Server, "3000"),
             fragments(Side::Client, "2400"),
             Self { has_paused_bystander: true, ..lost() },
@@ -187,7 +194,7 @@ impl Plan {
     fn draw(seed: usize) -> Self {
         use Way::*;
         const WAYS: [Way; 11] =
-            [Direct, Batch, Rendezvous, Copied, Parts, Pages, Direct, Eager, PartsWithLead, EagerList, Huge];
+            [Direct, Batch, Rendezvous, Copied, Parts, Pages, SplitDirect, Eager, PartsWithLead, EagerList, Huge];
         const ENDS: [fn(Side) -> End; 6] =
             [End::Socket, End::Paused, End::Unplugged, End::Killed, End::DispatcherStops, End::Closes];
         const SIDES: [Side; 2] = [Side::Client, Side::Server];

@@ -39,6 +39,7 @@ export! {
     silence
     spare
     spin
+    transfers
     unfinished
     wait
     window

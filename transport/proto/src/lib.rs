@@ -84,6 +84,7 @@ mod silence;
 mod spare;
 mod spin;
 mod text;
+mod transfers;
 mod unfinished;
 mod violation;
 mod wait;

@@ -101,7 +101,8 @@ impl Conn {
             return Ok(());
         }
         // A turn with work would make the thread spin again, for a UCX worker that is busy with this peer's frames.
-        let only_looks = core.proto.is_peer_paused() && matches!(link, Link::Ucx(link) if link.no_room.is_empty());
+        let only_looks =
+            core.proto.is_peer_paused() && matches!(link, Link::Ucx(link) if !link.transfers.inbound.wants_memory());
         if !only_looks {
             core.make_ready(io);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    Body, Error, ErrorKind, RecvBuf, Result,
+    Error, ErrorKind, RecvBuf, Result,
     driver::{
         conn::{Conn, State},
         core::Core,
@@ -86,8 +86,9 @@ impl Core {
                 Event::SendDone { token, result } | Event::WindowDone { token, result } => {
                     let Some(op) = self.io.take_op(worker, token) else { continue };
                     self.guarded(op.connection(), |core| match op {
-                        UcxOp::Send { connection, done } => core.on_sent(connection, token, done, result),
-                        op => core.on_part_done(&op, token, result),
+                        UcxOp::Send { connection, done } => core.on_sent(connection, Some(token), done, result),
+                        UcxOp::SendPart { connection, seq } => core.on_part_sent(connection, seq, result),
+                        op => core.on_fetched(&op, None, result),
                     });
                 }
                 Event::FetchDone { token, buf, result } => {
@@ -95,7 +96,7 @@ impl Core {
                         self.on_probe_fetched(worker, token, buf, result);
                         continue;
                     };
-                    self.guarded(op.connection(), |core| core.on_fetched(op.connection(), op, buf, result));
+                    self.guarded(op.connection(), |core| core.on_fetched(&op, Some(buf), result));
                 }
                 Event::EndpointFailed { ep, error } => self.on_endpoint_failed(ep, error),
                 Event::ConnRequest { listener, request, client_addr } => {
@@ -274,16 +275,17 @@ impl Core {
         worked
     }
 
-    fn on_sent(&mut self, connection: Key, token: u64, done: Option<Completion>, result: Result<()>) {
+    /// A list of parts has no `token` of its own.
+    fn on_sent(&mut self, connection: Key, token: Option<u64>, done: Option<Completion>, result: Result<()>) {
         if let Some(done) = done {
             done.complete(result.clone());
         }
         let Some(conn) = self.conns.get_mut(connection) else { return };
         let Some(link) = conn.state.link_mut() else { return };
-        match link {
-            Link::Ucx(link) => link.on_sent(&mut conn.core, token),
-            Link::Cm(link) => link.on_sent(token),
-            _ => return,
+        match (&mut *link, token) {
+            (Link::Ucx(link), Some(token)) => link.on_sent(&mut conn.core, token),
+            (Link::Cm(link), Some(token)) => link.on_sent(token),
+            _ => {}
         }
         // This frees a slot for another send, or it was the last send that a close was waiting for.
         let more = !conn.core.queue.is_empty() || link.waits_for_credit() || !conn.core.proto.is_open();
@@ -296,42 +298,25 @@ impl Core {
         }
     }
 
-    /// Handles the end of the send or the fetch of one part of a body.
-    fn on_part_done(&mut self, op: &UcxOp, token: u64, result: Result<()>) {
-        let key = op.connection();
+    fn on_part_sent(&mut self, key: Key, seq: u32, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
-        let (core, io) = (&mut conn.core, &mut self.io);
         let Some(Link::Ucx(link)) = conn.state.link_mut() else { return };
-        match (op, result) {
-            (&UcxOp::SendPart { seq, .. }, result) => {
-                if let Some((done, result)) = link.lists.on_part_sent(core, io, seq, result) {
-                    self.on_sent(key, token, done, result);
-                }
-            }
-            (&UcxOp::FetchPart { seq, .. }, Ok(())) => {
-                let result = link.on_read_ended(core, io, false).and_then(|()| link.on_part_fetched(core, io, seq));
-                core.wake_reader();
-                self.settle(key, result);
-            }
-            (_, result) => {
-                let result = link.on_read_ended(core, io, true).and(result).map_err(|error| conn.end_by_ucx(error));
-                self.settle(key, result);
-            }
+        if let Some((done, result)) = link.on_part_sent(&mut conn.core, &mut self.io, seq, result) {
+            self.on_sent(key, None, done, result);
         }
     }
 
-    fn on_fetched(&mut self, key: Key, op: UcxOp, buf: RecvBuf, result: Result<()>) {
+    /// The read of a part has no `buf`.
+    fn on_fetched(&mut self, op: &UcxOp, buf: Option<RecvBuf>, result: Result<()>) {
+        let key = op.connection();
         let Some(conn) = self.conns.get_mut(key) else { return };
         let (core, io, failed) = (&mut conn.core, &mut self.io, result.is_err());
         let mut is_plain = false;
-        let result = match conn.state.link_mut() {
-            Some(Link::Ucx(link)) => {
-                // As with a whole message, nothing happens then but the delivery of frames.
-                is_plain = matches!(op, UcxOp::Fetch { .. }) && link.no_room.is_empty() && link.held.is_empty();
-                let next = link.on_read_ended(core, io, failed);
-                link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))).and(next)
+        let result = match (conn.state.link_mut(), op, buf) {
+            (Some(Link::Ucx(link)), &UcxOp::Read { id, .. }, buf) => {
+                link.on_read(core, io, id, result.map(|()| buf)).map(|only_delivered| is_plain = only_delivered)
             }
-            Some(Link::Cm(link)) => link.on_fetched(core, io, &op, buf, result),
+            (Some(Link::Cm(link)), _, Some(buf)) => link.on_fetched(core, io, op, buf, result),
             _ => return,
         };
         core.wake_reader();

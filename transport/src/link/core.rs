@@ -308,13 +308,6 @@ impl ConnCore {
         }
     }
 
-    /// Notes that the peer has read or refused a body of `len` bytes, if a card does that.
-    pub(crate) fn on_body_read(&mut self, len: u64) {
-        if self.shared.card_reads.get().is_some_and(|reads| reads.on_read(len)) {
-            self.wake_reader();
-        }
-    }
-
     /// Lets all frames go to the queue, except those that a protocol has already.
     fn leave_inbox(&mut self) -> Option<Rc<Inbox>> {
         let inbox = self.inbox.take()?;

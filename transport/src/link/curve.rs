@@ -28,7 +28,7 @@ use crate::{
         io::Io,
         receive,
         ucx::workers::{Broken, UcxOp},
-        ucx::{MAX_INFLIGHT, SMALL, fail_operations, incoming::Held, start_fetch, start_send},
+        ucx::{SMALL, fail_operations, incoming::Held, start_fetch, start_send},
     },
     outcome::Completion,
     plan::{FetchReply, PendingId},
@@ -37,6 +37,7 @@ use crate::{
         curve::{self, Command, Header},
         header::{FrameHeader, Kind},
         order::Reorder,
+        transfers::MAX_SENDS,
     },
     shared::{connection::Outgoing, send::Numbering},
     ucx::{EndpointId, FetchWait, Mode, Rendezvous, Source, Worker},
@@ -227,7 +228,7 @@ impl CmLink {
             // The sender waited for all earlier messages to arrive.
             return receive::control(core, io, self, (Kind::Goodbye, 0), &[]);
         }
-        if content.len() > curve::MAX_PING || self.inflight >= MAX_INFLIGHT + MAX_PONGS {
+        if content.len() > curve::MAX_PING || self.inflight >= MAX_SENDS + MAX_PONGS {
             let text = format!("a ping of {} bytes with {} sends in flight", content.len(), self.inflight);
             return Err(Error::new(ErrorKind::Protocol, text));
         }
@@ -369,7 +370,7 @@ impl CmLink {
 
 impl Outlet for CmLink {
     fn has_room(&mut self) -> Result<bool> {
-        Ok(self.inflight < MAX_INFLIGHT && self.probe.is_none())
+        Ok(self.inflight < MAX_SENDS && self.probe.is_none())
     }
 
     fn numbering(&mut self) -> &mut Numbering {

@@ -27,7 +27,7 @@ impl Link {
         }
         if let Some(step) = core.proto.look_due(now) {
             let sign = self.sign(core, io, step)?;
-            let is_fetching = matches!(self, Self::Ucx(link) if link.fetches > 0);
+            let is_fetching = matches!(self, Self::Ucx(link) if link.transfers.inbound.fetches() > 0);
             core.proto.on_look(now, sign, is_fetching || !core.queue.is_empty() || self.all_sent().is_none())?;
         }
 

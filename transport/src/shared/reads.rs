@@ -3,71 +3,66 @@
 
 use std::sync::{
     OnceLock,
-    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
 
-use crate::{Body, Frame, memory, proto::part};
+use crate::{
+    Body, Frame, memory,
+    proto::{
+        part,
+        transfers::{Progress, Unread, Window},
+    },
+};
 
 /// Returns true if the frame with this head need not wait for earlier ones.
 type IsIndependent = fn(&[u8]) -> bool;
 
-/// The rendezvous sends of one connection over RDMA. Only the thread that runs its loop changes the count.
+/// What other threads can see of the sender's records over RDMA. Only the thread that runs the connection's loop changes the counts.
 #[derive(Debug)]
 pub struct CardReads {
     rendezvous_from: u64,
-    credit: u64,
-    peer_lets_pass: bool,
+    /// How much the blocks of calls may leave unread.
+    pub window: Window,
     passing: OnceLock<IsIndependent>,
+    bodies: AtomicU32,
     bytes: AtomicU64,
-    total_read: AtomicU64,
+    bodies_read: AtomicU64,
     is_awaited: AtomicBool,
     /// For monitoring: the bytes of the peer's own frames that were in our memory when the connection's timer last fired.
     incoming: AtomicU64,
 }
 
 impl CardReads {
-    pub(crate) fn new(rendezvous_from: u64, credit: u64, peer_lets_pass: bool) -> Self {
-        Self {
-            rendezvous_from,
-            credit,
-            peer_lets_pass,
-            passing: OnceLock::new(),
-            bytes: AtomicU64::new(0),
-            total_read: AtomicU64::new(0),
-            is_awaited: AtomicBool::new(false),
-            incoming: AtomicU64::new(0),
-        }
+    pub(crate) fn new(rendezvous_from: u64, window: Window) -> Self {
+        let (passing, bodies, bytes, bodies_read, is_awaited, incoming) = Default::default();
+        Self { rendezvous_from, window, passing, bodies, bytes, bodies_read, is_awaited, incoming }
     }
 
-    /// The bytes of the peer's receive window.
-    pub fn credit(&self) -> u64 {
-        self.credit
-    }
-
-    /// Returns true if the peer's build has [`Self::allow_passing`].
-    pub fn peer_lets_pass(&self) -> bool {
-        self.peer_lets_pass
-    }
-
-    /// From now on, independent frames of the peer are delivered without waiting for the bodies before them.
+    /// From now on, independent frames of the peer are delivered without waiting for the bodies before them. Returns true the first time.
     #[inline]
-    pub fn allow_passing(&self, is_independent: IsIndependent) {
-        self.passing.get_or_init(|| is_independent);
+    pub fn allow_passing(&self, is_independent: IsIndependent) -> bool {
+        self.passing.get().is_none() && self.passing.set(is_independent).is_ok()
     }
 
+    /// What [`Self::allow_passing`] has been given.
     #[inline]
-    pub(crate) fn passing(&self) -> Option<IsIndependent> {
+    pub fn passing(&self) -> Option<IsIndependent> {
         self.passing.get().copied()
     }
 
-    /// Bytes of all bodies that the peer has read or refused.
-    pub fn total_read(&self) -> u64 {
-        self.total_read.load(Relaxed)
+    /// Bytes of the bodies that have been announced, and that the peer has neither read nor refused.
+    #[inline]
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
     }
 
-    /// Bytes of the bodies that have been announced, and that the peer has neither read nor refused.
-    pub fn bytes(&self) -> u64 {
-        self.bytes.load(Relaxed)
+    /// The connection has `sent` so many bytes, and its send queue has further `frames` with so many `bytes`. Those count as bodies, as
+    /// far as their length allows. A frame that leaves the queue just now may be missing.
+    #[inline]
+    pub(crate) fn progress(&self, sent: u64, (frames, bytes): (usize, u64)) -> Progress {
+        let bodies = self.bodies.load(Relaxed) + (frames as u64).min(bytes / memory::LARGE as u64) as u32;
+        let unread = Unread { bodies, bytes: self.bytes() + bytes };
+        Progress { bodies_read: self.bodies_read.load(Relaxed), taken: sent + bytes, unread }
     }
 
     /// Asks for a call of the protocol's `read` when the next body has been read. A waker would take the loop away from a caller that
@@ -76,7 +71,8 @@ impl CardReads {
         self.is_awaited.store(true, Relaxed);
     }
 
-    /// Returns true if the frame's body is sent by rendezvous, and so counts in [`Self::bytes`].
+    /// Returns true if the frame's body stays here until the peer reads it.
+    #[inline]
     pub fn counts(&self, frame: &Frame) -> bool {
         frame.body.len() >= self.rendezvous_from
     }
@@ -101,14 +97,17 @@ impl CardReads {
         self.incoming.store(bytes, Relaxed);
     }
 
-    pub(crate) fn on_announced(&self, len: u64) {
-        self.bytes.store(self.bytes() + len, Relaxed);
+    #[inline]
+    pub(crate) fn publish(&self, unread: Unread) {
+        self.bodies.store(unread.bodies, Relaxed);
+        self.bytes.store(unread.bytes, Relaxed);
     }
 
     /// Returns true if the protocol has asked to know.
-    pub(crate) fn on_read(&self, len: u64) -> bool {
-        self.bytes.store(self.bytes() - len, Relaxed);
-        self.total_read.store(self.total_read() + len, Relaxed);
-        self.is_awaited.swap(false, Relaxed)
+    #[inline]
+    pub(crate) fn on_read(&self, unread: Unread) -> bool {
+        self.publish(unread);
+        self.bodies_read.store(self.bodies_read.load(Relaxed) + 1, Relaxed);
+        self.is_awaited.load(Relaxed) && self.is_awaited.swap(false, Relaxed)
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// How many keys an endpoint keeps. A miss costs a few hundred instructions.
-const KEPT_KEYS: usize = 16;
+const KEPT_KEYS: usize = 32;
 
 /// Where a payload lies in the peer's memory.
 pub(crate) struct Location {
@@ -21,6 +21,8 @@ pub(crate) struct Location {
     pub(crate) address: u64,
     pub(crate) len: u32,
     pub(crate) key: PackedKey,
+    /// The peer's memory domain to read through, which [chooses the port](crate::proto::direct::Spread).
+    pub(crate) domain: Option<u8>,
 }
 
 /// A payload that is still at the peer.
@@ -51,6 +53,7 @@ pub(super) struct Key {
     ucx: &'static Ucx,
     pub(super) handle: sys::ucp_rkey_h,
     packed: PackedKey,
+    domain: Option<u8>,
 }
 
 impl Drop for Key {
@@ -72,12 +75,14 @@ impl Keys {
         &mut self,
         ucx: &'static Ucx,
         ep: sys::ucp_ep_h,
-        packed: &PackedKey,
+        &Location { key: ref packed, domain, .. }: &Location,
     ) -> Result<Rc<Key>, Error> {
-        if let Some(key) = self.0.iter().find(|key| key.packed == *packed) {
+        if let Some(key) = self.0.iter().find(|key| key.domain == domain && key.packed == *packed) {
             return Ok(key.clone());
         }
-        let Some(bytes) = packed.checked() else {
+
+        let chosen = domain.and_then(|domain| packed.of_domain(domain)).unwrap_or(*packed);
+        let Some(bytes) = chosen.checked() else {
             return Err(Error::new(ErrorKind::Protocol, "the peer has announced a body with an invalid key"));
         };
 
@@ -86,7 +91,7 @@ impl Keys {
         let status = unsafe { ucx.ucp_ep_rkey_unpack(ep, bytes.as_ptr().cast(), &mut handle) };
         status::check(ucx, "unpacking the peer's key", status)?;
 
-        let key = Rc::new(Key { ucx, handle, packed: *packed });
+        let key = Rc::new(Key { ucx, handle, packed: *packed, domain });
         self.0.truncate(KEPT_KEYS - 1);
         self.0.push_front(key.clone());
         Ok(key)
@@ -112,14 +117,5 @@ impl Get {
         self.rest = ptr::slice_from_raw_parts_mut(start.wrapping_add(len), self.rest.len() - len);
         self.address += len as u64;
         (self.address - len as u64, ptr::slice_from_raw_parts_mut(start, len))
-    }
-}
-
-#[cfg(test)]
-impl Source {
-    /// A payload that no worker can fetch.
-    pub(crate) fn nowhere() -> Self {
-        let ep = EndpointId { worker: super::WorkerId::next(), index: 0, generation: 0 };
-        Self::Direct(Location { ep, address: 0, len: 1, key: PackedKey::new(&[]) })
     }
 }

@@ -49,8 +49,8 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "unanchored-bodies",
         file: "transport/src/ucx/am.rs",
-        from: "Hold::Anchor(anchor.clone())",
-        to: "Hold::Anchor(Anchor::default())",
+        from: "Hold::Anchor(anchor);",
+        to: "Hold::Anchor(Anchor::new(anchor.take().into()));",
         test: late!("card", "a_closing_"),
     },
     Mutation {

@@ -14,7 +14,7 @@ use crate::call::{CallContext, Deadline, Reply, encode_error, encode_signal, enc
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
-use crate::side::{LARGE, Path, Role, Sides};
+use crate::side::{BLOCK, Path, Role, Sides, allow_passing};
 use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, Limits, MessageBuf, Meta, Segments, Signal};
@@ -23,10 +23,6 @@ use crate::{Code, Status};
 /// While large responses wait for a side connection, the session goes on reading requests, which may be small calls. It stops when
 /// this many bytes wait: eight responses of 8 MiB.
 const MAX_LARGE_BACKLOG: usize = 64 << 20;
-
-/// A response of at least this many bytes becomes an error if it still waits at its deadline, so that a stopped client frees the
-/// server's memory. Shorter ones hold no buffer of their own.
-const MIN_EXPIRING: u64 = 16 << 10;
 
 /// The least time between two searches for expired responses, each of which looks at all that wait.
 const EXPIRY_PERIOD: Duration = Duration::from_millis(50);
@@ -176,20 +172,30 @@ impl Replies {
         }
     }
 
-    /// Sends a response that is part of no stream.
+    /// Lets small calls pass blocks in both directions. The connection must have [`Sides`], which over RDMA means a concurrent server.
+    #[inline]
+    pub(super) fn allow_passing(&mut self) {
+        if let Some(control) = allow_passing(&self.outbox.sender) {
+            self.push(control);
+        }
+    }
+
+    /// Sends a response that is part of no stream. A block becomes an error if it still waits at its deadline, so that a stopped client
+    /// frees the server's memory. Shorter ones hold no buffer of their own.
     #[inline]
     fn push_response(&mut self, frame: Frame, deadline: Deadline) {
-        if frame.len() < MIN_EXPIRING {
+        if frame.len() < BLOCK {
             return self.push(frame);
         }
 
         self.expiry = self.expiry.min(deadline);
-        if frame.len() >= LARGE { self.push_large(frame, deadline) } else { self.push_until(frame, deadline) }
+        if self.streams.sides.is_some() { self.push_large(frame, deadline) } else { self.push_until(frame, deadline) }
     }
 
     #[inline(never)]
     fn push_large(&mut self, frame: Frame, deadline: Deadline) {
         let is_alone = self.is_flushed();
+        self.allow_passing();
         let fits = |_: &_| self.outbox.sender.refuses(&frame).is_none();
         let sides = self.streams.sides.as_ref().filter(fits);
         let Some(sides) = sides.filter(|sides| sides.takes(&frame, is_alone)) else {

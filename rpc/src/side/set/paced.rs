@@ -1,59 +1,78 @@
-//! Applies [`Pacing`] to the large frames of calls, if an RDMA card reads them.
+//! Applies [`Pacing`] to the blocks of calls, if an RDMA card reads them.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::{CardReads, card_reads};
+use ucrpc_transport::__private::{CardReads, Pacing, Source, Verdict, card_progress, card_reads};
 use ucrpc_transport::Frame;
 
-use super::{Paced, Sides, State};
+use super::{Sides, State};
 use crate::alarm::Alarm;
-use crate::side::pacing::{Pacing, Progress, Source, Verdict};
+use crate::side::LARGE;
 
 /// The reader looks at a window that stays full at this interval, unless a frame makes it look sooner. The timer takes
 /// the loop away from a caller that has borrowed it, so it should be rare.
 const RECHECK: Duration = Duration::from_millis(4);
 
-impl Paced {
-    fn judge(&mut self, reads: &CardReads, frame: &Frame, now: Instant) -> Verdict {
-        if !reads.counts(frame) {
-            return Verdict::Side;
-        }
-        let source = if reads.is_in_place(frame) { Source::InPlace } else { Source::Copied };
-        self.pacing.judge(frame.body.len(), source, now)
-    }
+/// The blocks that stay on a main connection over RDMA.
+pub(super) struct Paced {
+    pacing: Pacing,
+    /// The verdict on the last frame that came from the queue of blocks, and the length and kind of its body.
+    last: Verdict,
+    body: (u64, Source),
+    alarm: Alarm,
 }
 
 impl Sides {
-    /// The state of the pacing, brought up to date.
+    /// Returns true if a block that is too short for a side connection must join the queue. This takes no lock and reads no clock.
+    #[inline]
+    pub(super) fn must_pace(&self, frame: &Frame) -> bool {
+        let Some(reads) = card_reads(&self.main).filter(|it| it.passing().is_some() && it.counts(frame)) else {
+            return false;
+        };
+
+        let must_wait = self.has_waiting_block.load(Relaxed)
+            || !reads.window.has_room(card_progress(&self.main, reads).unread, Source::Short);
+        if must_wait {
+            self.has_waiting_block.store(true, Relaxed);
+        }
+        must_wait
+    }
+
     fn paced<'a>(&self, state: &'a mut State, now: Instant) -> Option<(&CardReads, &'a mut Paced)> {
         let reads = card_reads(&self.main)?;
-        let new = || Paced {
-            pacing: Pacing::new(reads.credit(), reads.peer_lets_pass(), now),
-            last: Verdict::Side,
-            alarm: Alarm::default(),
-        };
-        let paced = state.paced.get_or_insert_with(new);
+        let pacing = Pacing::new(reads.window, now);
+        let new = || Paced { pacing, last: Verdict::Side, body: (0, Source::Short), alarm: Alarm::default() };
+        Some((reads, state.paced.get_or_insert_with(new)))
+    }
 
-        // A frame that leaves the queue just now may be in neither count. The window is then too large by that frame.
-        paced
-            .pacing
-            .on_progress(Progress { read: reads.total_read(), unread: self.main.queued().1 + reads.bytes() }, now);
-        Some((reads, paced))
+    fn judge(&self, reads: &CardReads, paced: &mut Paced, frame: &Frame, now: Instant) -> Verdict {
+        let source = match frame.len() {
+            ..LARGE => Source::Short,
+            _ if !reads.counts(frame) => return Verdict::Side,
+            _ if reads.is_in_place(frame) => Source::InPlace,
+            _ => Source::Copied,
+        };
+        paced.body = (frame.body.len(), source);
+        paced.pacing.judge(frame.body.len(), source, card_progress(&self.main, reads), now)
     }
 
     /// Returns true if the main connection should take a frame now, and no other frame waits for its window.
     pub(super) fn fits_at_once(&self, state: &mut State, frame: &Frame, now: Instant) -> bool {
         let Some((reads, paced)) = self.paced(state, now) else { return false };
-        paced.last != Verdict::Wait && paced.judge(reads, frame, now) == Verdict::Main
+        paced.last != Verdict::Wait && self.judge(reads, paced, frame, now) == Verdict::Main
     }
 
     /// Decides on the first frame of the queue.
     pub(super) fn pace(&self, state: &mut State, frame: &Frame) -> Verdict {
         let now = Instant::now();
         let Some((reads, paced)) = self.paced(state, now) else { return Verdict::Side };
-        paced.last = paced.judge(reads, frame, now);
-        if paced.last == Verdict::Wait {
+        paced.last = self.judge(reads, paced, frame, now);
+
+        let waits = paced.last == Verdict::Wait;
+        self.has_waiting_block.store(waits && frame.len() < LARGE, Relaxed);
+        if waits {
             reads.await_next();
         }
         paced.last
@@ -72,20 +91,6 @@ impl Sides {
         self.state.lock().as_ref().and_then(|state| state.paced.as_ref()).is_some_and(is_awaited)
     }
 
-    /// The bytes of a frame that count against the window, if any do.
-    pub(super) fn paced_len(&self, frame: &Frame) -> Option<u64> {
-        card_reads(&self.main).filter(|reads| reads.counts(frame)).map(|_| frame.body.len())
-    }
-
-    /// Notes that the main connection takes a frame with this [`Self::paced_len`].
-    pub(super) fn note_on_main(&self, state: &mut State, len: Option<u64>, now: Instant) {
-        let Some(len) = len else { return };
-        // The transport may have the frame already, and then the next update forgets the frames before it.
-        if let Some((_, paced)) = self.paced(state, now) {
-            paced.pacing.on_sent(len);
-        }
-    }
-
     /// Ready when the first frame of the queue is worth another try. `None` if its last verdict was a side connection.
     ///
     /// The reader of the main connection learns of room in the window by a call of its `read`. Only the timer wakes `cx`.
@@ -95,8 +100,9 @@ impl Sides {
             Verdict::Main => Some(self.main.poll_ready(cx).map(drop)),
             Verdict::Wait => {
                 let now = Instant::now();
-                let (_, paced) = self.paced(state, now)?;
-                if !paced.pacing.must_wait(now) {
+                let (reads, paced) = self.paced(state, now)?;
+                let (mut trial, (len, source)) = (paced.pacing, paced.body);
+                if trial.judge(len, source, card_progress(&self.main, reads), now) != Verdict::Wait {
                     return Some(Poll::Ready(()));
                 }
                 Some(paced.alarm.poll(&self.main.dispatcher(), Some(now + RECHECK), cx))

@@ -3,14 +3,13 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::__private::{flows::poll_empty, side_traffic};
+use ucrpc_transport::__private::{Verdict, flows::poll_empty, side_traffic};
 use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
 use crate::side::LARGE;
 use crate::side::connection::Side;
 use crate::side::control::Control;
-use crate::side::pacing::Verdict;
 use crate::side::route::Route;
 use crate::wire::turn::with_turn;
 
@@ -126,10 +125,15 @@ impl State {
 }
 
 impl Sides {
-    /// Notes a large frame that this side is about to send, and returns true if it should go to [`Self::send_unordered`]. That is so even
+    /// Notes a block that this side is about to send, and returns true if it should go to [`Self::send_unordered`]. That is so even
     /// while no side connection is open, because one may open while the frame waits. `is_alone` says that no other call of the
     /// connection is under way.
+    #[inline]
     pub(crate) fn takes(&self, frame: &Frame, is_alone: bool) -> bool {
+        if frame.len() < LARGE { self.must_pace(frame) } else { self.takes_large(frame, is_alone) }
+    }
+
+    fn takes_large(&self, frame: &Frame, is_alone: bool) -> bool {
         if self.is_ordered_server() {
             return false;
         }
@@ -144,7 +148,6 @@ impl Sides {
         let takes = wants_side && may_reorder && !self.fits_at_once(state, frame, now);
         if !takes {
             state.traffic.expect_frame();
-            self.note_on_main(state, self.paced_len(frame), now);
         }
         takes
     }
@@ -228,10 +231,8 @@ impl Sides {
         if !self.send_controls(state) {
             return Err(SendError::Full(frame));
         }
-        let paced_len = self.paced_len(&frame).filter(|_| is_unordered);
         self.main.send_deferred(frame)?;
         state.traffic.expect_frame();
-        self.note_on_main(state, paced_len, Instant::now());
         Ok(())
     }
 

@@ -172,7 +172,7 @@ fn has_sent_all(core: &ConnCore, link: &Link) -> bool {
 fn is_still(core: &ConnCore, link: &Link) -> bool {
     let needs_timer = match link {
         Link::Tcp(link) => link.is_mid_frame(),
-        Link::Ucx(link) => link.fetches > 0,
+        Link::Ucx(link) => link.transfers.inbound.fetches() > 0,
         Link::Shm(_) => false,
         // It has no socket for the kernel to watch.
         Link::Cm(_) => true,

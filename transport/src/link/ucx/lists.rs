@@ -1,5 +1,5 @@
 //! Sends a body that consists of many pieces. UCX transfers only contiguous memory without a copy, so a long list travels in parts:
-//! each large piece is one, and the small pieces between them are joined.
+//! each large piece is one, and the small pieces between them are joined to parts of about [`JOINED`] bytes.
 
 use std::collections::VecDeque;
 
@@ -10,20 +10,20 @@ use crate::{
     link::{
         core::ConnCore,
         io::Io,
-        ucx::workers::{UcxOp, gone},
+        ucx::{
+            UcxLink,
+            workers::{UcxOp, gone},
+        },
     },
     memory::{self, Purpose},
     outcome::Completion,
     proto::{
         header::FrameHeader,
         part::{self, Part},
+        transfers::{End, JOINED, Kept},
     },
     ucx::{EndpointId, Mode, Payload, Sent},
 };
-
-/// Small pieces are joined to parts of about this many bytes, which stay in the processor's caches. A list that is no longer is
-/// joined whole, because that costs less than several rendezvous.
-pub(super) const JOINED: usize = 256 << 10;
 
 /// How many parts of a body are announced at a time. The first one goes alone: until the receiver has memory for the body, each
 /// announcement would occupy a receive buffer of its UCX.
@@ -34,7 +34,7 @@ const IN_FLIGHT: u32 = 8;
 const READ_AHEAD: usize = 64 * part::LONG;
 
 /// A body whose parts are being sent. It counts as one send of its connection.
-pub(super) struct Sending {
+pub(crate) struct Sending {
     header: FrameHeader,
     next: Part,
     /// What has not been announced. No piece is empty.
@@ -43,7 +43,7 @@ pub(super) struct Sending {
     /// The connection may have this many parts in flight if they are like the last one.
     ahead: u32,
     was_copied: bool,
-    done: Option<Completion>,
+    pub(super) done: Option<Completion>,
 }
 
 impl Sending {
@@ -89,64 +89,26 @@ impl Sending {
     }
 }
 
-/// The bodies of one connection whose parts are being sent.
-pub(crate) struct Lists {
+/// How one connection cuts its lists.
+pub(super) struct Lists {
     ep: EndpointId,
     /// From this length on, a piece travels alone.
     large: usize,
     /// The longest lead that the peer reads.
     max_lead: usize,
     has_card: bool,
-    sending: Vec<Sending>,
+    /// The announced parts of all its bodies.
+    in_flight: u32,
 }
 
 impl Lists {
     pub(super) fn new(ep: EndpointId, rendezvous_from: u64, peer_features: u64, has_card: bool) -> Self {
         let large = rendezvous_from.clamp(part::LONG as u64, JOINED as u64) as usize;
         let max_lead = if peer_features & part::LEAD_FEATURE == 0 { 0 } else { part::MAX_LEAD };
-        Self { ep, large, max_lead, has_card, sending: Vec::new() }
+        Self { ep, large, max_lead, has_card, in_flight: 0 }
     }
 
-    /// Gives up all bodies, and tells those who wait for them.
-    pub(super) fn fail(&mut self, error: &Error) {
-        self.sending.drain(..).filter_map(|sending| sending.done).for_each(|mut done| done.fail(error.clone()));
-    }
-
-    /// Sends the first part of a body, with the frame's `head` if that is inline.
-    pub(super) fn begin(&mut self, core: &ConnCore, io: &mut Io, mut sending: Sending, head: &[u8]) -> Result<()> {
-        if let Some(reads) = core.shared.card_reads.get() {
-            reads.on_announced(sending.next.total);
-        }
-        let sent = self.send_part(core, io, &mut sending, head);
-        self.sending.push(sending);
-        sent
-    }
-
-    /// Handles the end of a part of frame `seq`. If that ends the send, successfully or not, returns who waits for it and the result.
-    pub(crate) fn on_part_sent(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        seq: u32,
-        mut result: Result<()>,
-    ) -> Option<(Option<Completion>, Result<()>)> {
-        let index = self.sending.iter().position(|sending| sending.header.seq == seq)?;
-        let mut sending = self.sending.swap_remove(index);
-        sending.in_flight -= 1;
-        let others: u32 = self.sending.iter().map(|other| other.in_flight).sum();
-        let has_room = |sending: &Sending| sending.in_flight < IN_FLIGHT.max(sending.ahead.saturating_sub(others));
-        while result.is_ok() && has_room(&sending) && !sending.pieces.is_empty() {
-            result = self.send_part(core, io, &mut sending, &[]);
-        }
-        if result.is_err() || sending.in_flight == 0 {
-            core.on_body_read(sending.next.total);
-            return Some((sending.done, result));
-        }
-        self.sending.push(sending);
-        None
-    }
-
-    fn send_part(&self, core: &ConnCore, io: &mut Io, sending: &mut Sending, head: &[u8]) -> Result<()> {
+    fn send_part(&mut self, core: &ConnCore, io: &mut Io, sending: &mut Sending, head: &[u8]) -> Result<()> {
         let worker = io.worker_of(self.ep).ok_or_else(gone)?;
         let mut header = sending.next.encode(&sending.header, head);
         let room = worker.max_header().saturating_sub(part::LEAD_PREFIX + header.len());
@@ -172,7 +134,43 @@ impl Lists {
         }
         engine.ops.insert(UcxOp::SendPart { connection: core.key, seq: sending.header.seq });
         sending.in_flight += 1;
+        self.in_flight += 1;
         Ok(())
+    }
+}
+
+impl UcxLink {
+    /// Sends the first part of a body, with the frame's `head` if that is inline.
+    pub(super) fn send_list(&mut self, core: &ConnCore, io: &mut Io, mut list: Sending, head: &[u8]) -> Result<()> {
+        let sent = self.lists.send_part(core, io, &mut list, head);
+        self.on_announced(core, End::Parts(list.header.seq), list.next.total, Kept::List(Box::new(list)));
+        sent
+    }
+
+    /// Handles the end of a part of frame `seq`. If that ends the send, successfully or not, returns who waits for it and the result.
+    pub(crate) fn on_part_sent(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        seq: u32,
+        mut result: Result<()>,
+    ) -> Option<(Option<Completion>, Result<()>)> {
+        self.lists.in_flight -= 1;
+        let list = self.transfers.outbound.list(seq)?;
+        list.in_flight -= 1;
+        while result.is_ok()
+            && !list.pieces.is_empty()
+            && (list.in_flight < IN_FLIGHT || self.lists.in_flight < list.ahead)
+        {
+            result = self.lists.send_part(core, io, list, &[]);
+        }
+        if result.is_ok() && list.in_flight > 0 {
+            return None;
+        }
+
+        let done = list.done.take();
+        self.release(core, End::Parts(seq));
+        Some((done, result))
     }
 }
 

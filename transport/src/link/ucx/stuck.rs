@@ -56,8 +56,8 @@ impl UcxLink {
 
     /// Asking the card costs a request, so that waits until a report is due.
     fn sampler<'a>(&self, io: &'a mut Io) -> impl FnOnce() -> Sample + use<'a> {
-        let eager = self.rendezvous_from.min(self.numbering.proto.in_flight_bytes());
-        let (ep, reads, longest) = (self.ep, self.reads.ended(), self.reads.longest().max(eager));
+        let eager = self.transfers.outbound.rendezvous_from.min(self.numbering.proto.in_flight_bytes());
+        let (ep, reads, longest) = (self.ep, self.transfers.inbound.ended(), eager.max(self.longest_read as u64));
         move || {
             let Some(engine) = io.engine_of(ep) else { return Sample::default() };
             let activity = Activity { reads, arrivals: engine.arrivals, empty_polls: engine.empty_polls };

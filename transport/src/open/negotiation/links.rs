@@ -112,11 +112,12 @@ impl Negotiation {
         let numbering = Numbering::new(terms.key, Some(terms.credit));
         let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes, worker));
         let (peer, local) = stream.addresses();
-        let path = ucx::Path::new(&lanes, from, terms.supported_features, worker);
-        if let Some(reads) = worker.and_then(|worker| path.card_reads(worker, terms.credit.bytes)) {
+        let path =
+            ucx::Path { ep, lanes: &lanes, worker, rendezvous_from: from, peer_features: terms.supported_features };
+        if let Some(reads) = path.card_reads(terms.credit.bytes) {
             _ = cx.core.shared.card_reads.set(Box::new(reads));
         }
-        let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
+        let mut link = UcxLink::new(stream, source, inbox, numbering, &path);
         link.ready_due = is_ready_due;
         if cx.core.config.waits_as_socket() && terms.supported_features & outage::FEATURE != 0 && !link.over_memory {
             cx.core.shared.outage.set_patience(cx.core.config.outage_timeout);

@@ -22,7 +22,7 @@ use crate::server::stats::count;
 use crate::server::traced::Input;
 use crate::server::unpack;
 use crate::shard::LocalArc;
-use crate::side::{LARGE, LARGE_IN_STREAM, allow_passing, is_control};
+use crate::side::{LARGE, LARGE_IN_STREAM, is_control};
 use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
 use crate::wire::outage::OutageFrame;
 use crate::wire::{
@@ -115,10 +115,10 @@ impl Session {
         // Only now, because no call may pass the one with the credentials.
         let sides = (layout.frame_len() >= MESSAGE_AS_BODY as u64).then(|| self.sides(replies)).flatten();
         if let Some(sides) = sides.filter(|sides| !sides.is_ordered_server()) {
-            allow_passing(&sides.main);
             if layout.frame_len() >= LARGE {
                 sides.note_large(layout.frame_len());
             }
+            replies.allow_passing();
         }
         if meta.stream_settings.is_some() && self.outage.is_none() {
             self.offer_to_wait(replies);

@@ -1,13 +1,14 @@
-//! Keeps large frames on a main connection over RDMA, within a fixed window.
+//! Keeps the blocks of calls within a fixed window on a main connection over RDMA.
 //!
 //! A card moves 128 KiB in less time than it takes to hand them to a side connection's thread, and small calls pass them at the receiver.
-//! The window only leaves credit and sends for those calls. Further large frames wait at the sender.
+//! The window only leaves credit and sends for those calls. Further blocks wait in the RPC layer, where they can still expire.
 //!
-//! Frames take the side connections if they are very large, if the dispatcher would have much to copy, or if the peer stops reading, for
-//! example because its handlers postpone their attachments.
+//! Large frames take the side connections if they are very large, if the dispatcher would have much to copy, or if the peer stops reading,
+//! for example because its handlers postpone their attachments.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use super::{MAX_SENDS, Unread};
 
 /// The window in bytes. A frame may have half as many, and the last one may exceed the window.
 const WINDOW: u64 = 8 << 20;
@@ -15,8 +16,9 @@ const WINDOW: u64 = 8 << 20;
 /// At a peer of release 0.1.3 or older, small calls wait behind the whole window.
 const ORDERED_WINDOW: u64 = 2 << 20;
 
-/// The window in frames. The transport has 48 sends in progress at most.
-const MAX_FRAMES: usize = 40;
+/// The window in bodies. Large frames leave some of it to short blocks, which would otherwise wait behind all of them.
+const MAX_BODIES: u32 = MAX_SENDS - 8;
+const MAX_LARGE: u32 = MAX_BODIES - 4;
 
 /// The window for frames that the dispatcher copies, which takes about 70 us.
 const COPIED_WINDOW: u64 = 768 << 10;
@@ -29,44 +31,75 @@ const MIN_DIVERSION: Duration = Duration::from_millis(2);
 const MAX_DIVERSION: Duration = Duration::from_secs(1);
 const RELAPSE: Duration = Duration::from_millis(5);
 
-/// How the card gets at the body of a frame.
+/// The kind of a frame's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Source {
-    /// It reads registered memory.
+pub enum Source {
+    /// It is too short for a side connection.
+    Short,
+    /// The card reads registered memory.
     InPlace,
     /// The dispatcher copies the body first. Such a frame never waits, because the threads of side connections can copy it meanwhile.
     Copied,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     Main,
-    /// The window is full. Ask again when a frame has been read, or after a while.
+    /// The window is full. Ask again when a body has been read, or after a while.
     Wait,
     Side,
 }
 
-/// How far the peer has come with all bodies of the connection, in bytes. That includes those which are too short to be paced.
+/// How far the peer has come with all frames of the connection. That includes those of streams, which are not paced.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Progress {
-    pub(super) read: u64,
-    pub(super) unread: u64,
+pub struct Progress {
+    /// How many bodies it has read or refused.
+    pub bodies_read: u64,
+    /// The bytes of all frames that the connection has taken, including the unread ones.
+    pub taken: u64,
+    pub unread: Unread,
 }
 
-/// A frame in flight.
-struct Sent {
-    len: u64,
-    /// It counts as read when [`Progress::read`] has come this far.
-    end: u64,
+#[derive(Debug, Clone, Copy)]
+pub struct Window {
+    large: u64,
+    /// `None` if small calls would wait behind short blocks anyway.
+    short: Option<u64>,
 }
 
-/// The large frames of one main connection.
-pub(super) struct Pacing {
-    window: u64,
-    /// Oldest first, and the sum of their lengths.
-    sent: VecDeque<Sent>,
-    in_flight: u64,
-    progress: Progress,
+impl Window {
+    /// The peer grants so many bytes of `credit`, of which it may hold back a quarter.
+    pub fn new(credit: u64, peer_lets_pass: bool) -> Self {
+        let large = (credit / 2).min(if peer_lets_pass { WINDOW } else { ORDERED_WINDOW });
+        Self { large, short: peer_lets_pass.then_some(credit - credit / 3) }
+    }
+
+    #[inline]
+    pub fn has_room(&self, unread: Unread, source: Source) -> bool {
+        match source {
+            _ if unread.bodies == 0 => true,
+            Source::Short => self.short.is_none_or(|bytes| unread.bytes < bytes && unread.bodies < MAX_BODIES),
+            Source::InPlace | Source::Copied => unread.bytes < self.large && unread.bodies < MAX_LARGE,
+        }
+    }
+}
+
+/// Keeps frames that are not paced from filling the window for ever.
+#[derive(Debug, Clone, Copy)]
+enum Turn {
+    NotWaiting,
+    /// Blocks get a window of their own if there is still no room when so many of the taken bytes have been read.
+    After(u64),
+    /// They have used so much of that window.
+    Granted(Unread),
+}
+
+/// Decides on the blocks of one main connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Pacing {
+    window: Window,
+    turn: Turn,
+    bodies_read: u64,
     /// When the peer was last seen to read, or to have nothing to read.
     active_at: Instant,
     /// The end and the length of the last diversion.
@@ -74,56 +107,45 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
-    /// The peer grants so many bytes of `credit`, of which it may hold back a quarter.
-    pub(super) fn new(credit: u64, peer_lets_pass: bool, now: Instant) -> Self {
-        let window = (credit / 2).min(if peer_lets_pass { WINDOW } else { ORDERED_WINDOW });
-        Self {
-            window,
-            sent: VecDeque::new(),
-            in_flight: 0,
-            progress: Progress::default(),
-            active_at: now,
-            diversion: None,
-        }
-    }
-
-    pub(super) fn on_progress(&mut self, progress: Progress, now: Instant) {
-        while let Some(read) =
-            self.sent.front().filter(|it| it.end <= progress.read || self.in_flight > progress.unread)
-        {
-            self.in_flight -= read.len;
-            self.sent.pop_front();
-        }
-
-        if progress.read != self.progress.read || self.sent.is_empty() {
-            self.active_at = now;
-        }
-        self.progress = progress;
-    }
-
-    /// Notes that the main connection has taken a body of `len` bytes.
-    pub(super) fn on_sent(&mut self, len: u64) {
-        self.in_flight += len;
-        self.sent.push_back(Sent { len, end: self.progress.read + self.progress.unread + len });
+    pub fn new(window: Window, now: Instant) -> Self {
+        Self { window, turn: Turn::NotWaiting, bodies_read: 0, active_at: now, diversion: None }
     }
 
     /// Decides on a body of `len` bytes.
-    pub(super) fn judge(&mut self, len: u64, source: Source, now: Instant) -> Verdict {
-        if len > self.window / 2 || self.has_stopped(now) {
-            return Verdict::Side;
+    pub fn judge(&mut self, len: u64, source: Source, progress: Progress, now: Instant) -> Verdict {
+        if progress.bodies_read != self.bodies_read || progress.unread.bodies == 0 {
+            (self.bodies_read, self.active_at) = (progress.bodies_read, now);
         }
+        let has_stopped = now >= self.active_at + STOPPED;
 
         match source {
-            Source::InPlace if self.is_full() => Verdict::Wait,
+            Source::Short if has_stopped => Verdict::Main,
+            Source::InPlace | Source::Copied if has_stopped || len > self.window.large / 2 => Verdict::Side,
+            Source::Short | Source::InPlace => self.take_room(len, source, progress),
             Source::Copied if len > COPIED_WINDOW || self.diversion.is_some_and(|(until, _)| now < until) => {
                 Verdict::Side
             }
-            Source::Copied if self.in_flight >= COPIED_WINDOW || self.is_full() => {
+            Source::Copied
+                if progress.unread.bytes >= COPIED_WINDOW || !self.window.has_room(progress.unread, source) =>
+            {
                 self.divert(now);
                 Verdict::Side
             }
-            Source::InPlace | Source::Copied => Verdict::Main,
+            Source::Copied => Verdict::Main,
         }
+    }
+
+    fn take_room(&mut self, len: u64, source: Source, Progress { taken, unread, .. }: Progress) -> Verdict {
+        self.turn = match self.turn {
+            _ if self.window.has_room(unread, source) => Turn::NotWaiting,
+            Turn::Granted(used) if self.window.has_room(used, source) => {
+                Turn::Granted(Unread { bodies: used.bodies + 1, bytes: used.bytes + len })
+            }
+            Turn::After(due) if taken >= due + unread.bytes => Turn::Granted(Unread { bodies: 1, bytes: len }),
+            Turn::After(due) => Turn::After(due),
+            Turn::NotWaiting | Turn::Granted(_) => Turn::After(taken),
+        };
+        if matches!(self.turn, Turn::After(_)) { Verdict::Wait } else { Verdict::Main }
     }
 
     fn divert(&mut self, now: Instant) {
@@ -133,23 +155,12 @@ impl Pacing {
         };
         self.diversion = Some((now + length, length));
     }
-
-    /// Returns true if a frame that has had to wait still has to.
-    pub(super) fn must_wait(&self, now: Instant) -> bool {
-        self.is_full() && !self.has_stopped(now)
-    }
-
-    fn is_full(&self) -> bool {
-        self.in_flight >= self.window || self.sent.len() >= MAX_FRAMES
-    }
-
-    fn has_stopped(&self, now: Instant) -> bool {
-        now >= self.active_at + STOPPED
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use super::*;
 
     const KIB: u64 = 1 << 10;
@@ -186,10 +197,15 @@ mod tests {
         most_unread: u64,
     }
 
+    fn progress(len: u64, read: u64, sent: u64) -> Progress {
+        let unread = Unread { bodies: (sent - read) as u32, bytes: (sent - read) * len };
+        Progress { bodies_read: read, taken: sent * len, unread }
+    }
+
     /// Runs a load in steps of 1 us. Both connections share one wire, which serves bodies in the order of their sending.
     fn simulate(load: Load, micros: u64) -> Outcome {
         let start = Instant::now();
-        let mut pacing = Pacing::new(CREDIT, load.peer_lets_pass, start);
+        let mut pacing = Pacing::new(Window::new(CREDIT, load.peer_lets_pass), start);
         let mut outcome = Outcome::default();
         let wire_time = Duration::from_nanos(load.len * 8 / load.gbit);
         let (mut wire_free, mut in_flight) = (start, VecDeque::<(Instant, Verdict)>::new());
@@ -202,14 +218,11 @@ mod tests {
             }
 
             while in_flight.len() < load.callers {
-                pacing.on_progress(Progress { read, unread: outcome.on_main * load.len - read }, now);
-                let way = pacing.judge(load.len, load.source, now);
+                let way =
+                    pacing.judge(load.len, load.source, progress(load.len, read / load.len, outcome.on_main), now);
                 match way {
                     Verdict::Wait => break,
-                    Verdict::Main => {
-                        pacing.on_sent(load.len);
-                        outcome.on_main += 1;
-                    }
+                    Verdict::Main => outcome.on_main += 1,
                     Verdict::Side => outcome.on_side += 1,
                 }
                 wire_free = wire_free.max(now + load.delay) + wire_time;
@@ -256,27 +269,28 @@ mod tests {
     }
 
     #[test]
-    fn neither_postponed_bodies_nor_a_flood_of_shorter_ones_hold_up_a_frame_for_long() {
-        let start = Instant::now();
-        let mut pacing = Pacing::new(CREDIT, true, start);
-        pacing.on_sent(WINDOW);
-        let mut judge = |read, unread, after| {
-            pacing.on_progress(Progress { read, unread }, start + after);
-            pacing.judge(256 * KIB, Source::InPlace, start + after)
-        };
+    fn neither_postponed_bodies_nor_a_flood_of_unpaced_ones_hold_up_a_block_for_long() {
+        for (source, when_stopped, window) in [(Source::InPlace, Verdict::Side, 36), (Source::Short, Verdict::Main, 40)]
+        {
+            let start = Instant::now();
+            let mut pacing = Pacing::new(Window::new(CREDIT, true), start);
+            let mut judge =
+                |read, sent, after| pacing.judge(128 * KIB, source, progress(20 * KIB, read, sent), start + after);
 
-        assert_eq!(judge(0, WINDOW, STOPPED / 2), Verdict::Wait);
-        assert_eq!(judge(0, WINDOW, STOPPED), Verdict::Side);
-        assert_eq!(judge(64 * KIB, CREDIT, STOPPED), Verdict::Wait);
-        assert_eq!(judge(WINDOW, CREDIT, STOPPED), Verdict::Main);
-        assert_eq!(judge(WINDOW, 0, 100 * STOPPED), Verdict::Main, "an idle peer has not stopped");
+            assert_eq!(judge(0, 100, STOPPED / 2), Verdict::Wait);
+            assert_eq!(judge(0, 100, STOPPED), when_stopped);
+            assert_eq!(judge(99, 199, STOPPED), Verdict::Wait);
+            assert_eq!((200..300).take_while(|sent| judge(100, *sent, STOPPED) == Verdict::Main).count(), window);
+            assert_eq!(judge(100, 100, 100 * STOPPED), Verdict::Main, "an idle peer has not stopped");
+        }
     }
 
     #[test]
     fn a_frame_beyond_half_of_the_window_is_not_paced() {
         let now = Instant::now();
         for (credit, longest) in [(4 * CREDIT, WINDOW / 2), (1024 * KIB, 256 * KIB)] {
-            let judge = |len| Pacing::new(credit, true, now).judge(len, Source::InPlace, now);
+            let judge =
+                |len| Pacing::new(Window::new(credit, true), now).judge(len, Source::InPlace, Progress::default(), now);
             assert_eq!([longest, longest + 1].map(judge), [Verdict::Main, Verdict::Side]);
         }
     }

@@ -1,0 +1,67 @@
+//! Small calls beside blocks, in both directions. A thread that loses its core can spoil an attempt, so the median counts.
+
+use std::{cell::Cell, time::Duration};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use testkit::wait::until;
+use tokio::time::timeout;
+use ucrpc::{Bytes, Channel};
+
+use super::{
+    BLOCK, NEVER, ask, dial, request,
+    server::{CONTENT, in_new_region},
+};
+use crate::{child::Peer, store::echo_client::EchoClient};
+
+/// Starts so many puts of an `attachment`, or gets if that is empty, and then a small call. Returns how many of them end before it.
+async fn blocks_before_a_small_call(client: &EchoClient, attachment: &Bytes, blocks: usize, attempts: usize) -> usize {
+    let command = if attachment.is_empty() { "get" } else { "ignore" };
+    let mut counts = Vec::new();
+    for _ in 0..attempts {
+        let ended = Cell::new(0);
+        let call = async |number| {
+            if number == blocks {
+                client.echo(request("ignore", &BLOCK)).await.expect("a small call");
+                return ended.get();
+            }
+            client.echo(request(command, &BLOCK)).attachment(attachment.clone()).await.expect("a block");
+            ended.set(ended.get() + 1);
+            0
+        };
+        let results: Vec<usize> = (0..=blocks).map(call).collect::<FuturesUnordered<_>>().collect().await;
+        counts.push(results.iter().sum());
+    }
+
+    println!("{command}: {counts:?}");
+    counts.sort_unstable();
+    counts[attempts / 2]
+}
+
+pub async fn pass_one_block() {
+    for (environment, attempts, expected) in [(&[("ORDERED", "1")][..], 3, 1), (&[], 9, 0)] {
+        let mut server = Peer::start_with("blocks", "serve", environment);
+        let client = dial(Channel::builder(server.read_address())).await;
+        let block = in_new_region(&CONTENT[BLOCK]).await;
+        for attachment in [&Bytes::new(), &block] {
+            assert_eq!(blocks_before_a_small_call(&client, attachment, 1, attempts).await, expected);
+        }
+
+        let cancelled = client.echo(request("stay", &BLOCK)).timeout(NEVER).attachment(block.clone());
+        _ = timeout(Duration::ZERO, cancelled.into_future()).await;
+        client.echo(request("echo", &BLOCK)).attachment(block).await.expect("a call");
+        until("the handler is cancelled", || ask(&mut server, "staying") == 0).await;
+    }
+}
+
+/// Without pacing, the small call would wait for all blocks but the last 48. The bound allows for the blocks that end while a slow
+/// server still reads the requests.
+pub async fn pass_a_queue() {
+    let mut server = Peer::start("blocks", "serve");
+    let client = dial(Channel::builder(server.read_address())).await;
+    client.echo(request("renew", &BLOCK)).await.expect("a call");
+
+    for attachment in [Bytes::new(), in_new_region(&CONTENT[BLOCK]).await] {
+        assert!(blocks_before_a_small_call(&client, &attachment, 600, 5).await < 500);
+    }
+    assert_eq!(ask(&mut server, "side connections"), 0);
+}

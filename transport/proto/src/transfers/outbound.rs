@@ -1,0 +1,202 @@
+//! The sender's records.
+
+use std::{cell::RefCell, collections::VecDeque, mem, rc::Rc};
+
+use super::{JOINED, MAX_SENDS, Resources, SMALL};
+use crate::{
+    Error, ErrorKind, Result,
+    direct::{LENGTHS, MAX_UNCONFIRMED},
+};
+
+const _: () = assert!(MAX_SENDS <= MAX_UNCONFIRMED);
+
+/// The lengths of a frame, and the number of its body's pieces.
+#[derive(Debug, Clone, Copy)]
+pub struct Shape {
+    pub head: usize,
+    pub body: u64,
+    pub pieces: usize,
+}
+
+/// How the body of a frame travels, or its head if it has no body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    Copied,
+    Eager,
+    Direct,
+    Rendezvous,
+    Parts,
+}
+
+/// The event after which the peer's card no longer reads a body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// UCX has ended the send with this token.
+    Sent(u64),
+    /// The receipt for the frame with this number has arrived.
+    Receipt(u32),
+    /// UCX has ended all parts of the frame with this number.
+    Parts(u32),
+}
+
+pub enum Kept<R: Resources> {
+    /// UCX cannot cancel a rendezvous, so its operation has the memory.
+    ByUcx,
+    Exposed(R::Exposed),
+    List(R::List),
+}
+
+struct Record<R: Resources> {
+    end: End,
+    len: u64,
+    kept: Kept<R>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Unread {
+    pub bodies: u32,
+    pub bytes: u64,
+}
+
+/// Keeps the bodies of an ended connection for as long as the peer's card can read them.
+///
+/// Neither a close nor a flush says when that ends: an idle queue pair answers reads until a later progress destroys it, and a full one
+/// cannot be stopped at all. But UCX ends an endpoint's unanswered rendezvous only after it has destroyed all of its queue pairs
+/// (`ucp_ep_discard_lanes_callback`). So a sender starts one rendezvous that the peer never fetches, and that operation holds this.
+pub type Anchor<M> = Rc<RefCell<Vec<M>>>;
+
+enum Direct<M> {
+    Impossible,
+    /// No body has had a suitable length yet.
+    Possible,
+    /// The anchor has been sent. This state lasts if the peer declines.
+    Asked(Anchor<M>),
+    Agreed {
+        anchor: Anchor<M>,
+        longest: u64,
+    },
+}
+
+pub struct Outbound<R: Resources> {
+    pub rendezvous_from: u64,
+    peer_reads_parts: bool,
+    direct: Direct<R::Exposed>,
+    /// Oldest first, and the sum of their lengths.
+    records: VecDeque<Record<R>>,
+    bytes: u64,
+    /// The sends in progress that have no record, because nobody reads their memory from afar.
+    messages: u32,
+}
+
+impl<R: Resources> Outbound<R> {
+    pub fn new(rendezvous_from: u64, peer_reads_parts: bool, may_expose: bool) -> Self {
+        let direct = if may_expose { Direct::Possible } else { Direct::Impossible };
+        Self { rendezvous_from, peer_reads_parts, direct, records: VecDeque::new(), bytes: 0, messages: 0 }
+    }
+
+    #[inline]
+    pub fn sends(&self) -> u32 {
+        self.messages + self.records.len() as u32
+    }
+
+    #[inline]
+    pub fn unread(&self) -> Unread {
+        Unread { bodies: self.records.len() as u32, bytes: self.bytes }
+    }
+
+    /// `can_expose` is asked only if the frame's length suits a direct read.
+    #[inline]
+    pub fn way(&self, Shape { head, body, pieces }: Shape, can_expose: impl FnOnce() -> bool) -> Way {
+        if head as u64 + body <= SMALL {
+            return Way::Copied;
+        }
+        if self.rendezvous_from > if body == 0 { head as u64 } else { body } {
+            return Way::Eager;
+        }
+
+        match self.direct {
+            Direct::Agreed { longest, .. } if LENGTHS.contains(&body) && body <= longest && can_expose() => Way::Direct,
+            _ if pieces > 1 && body > JOINED as u64 && self.peer_reads_parts => Way::Parts,
+            _ => Way::Rendezvous,
+        }
+    }
+
+    /// Returns an anchor to send, before the first rendezvous whose body of `len` bytes could have been read directly.
+    #[inline]
+    pub fn ask_for_direct(&mut self, len: u64) -> Option<Anchor<R::Exposed>> {
+        if !matches!(self.direct, Direct::Possible) || !LENGTHS.contains(&len) {
+            return None;
+        }
+
+        let anchor = Anchor::default();
+        self.direct = Direct::Asked(anchor.clone());
+        Some(anchor)
+    }
+
+    /// # Errors
+    /// The offer answers no anchor.
+    #[cold]
+    pub fn on_offer(&mut self, longest: u32) -> Result<()> {
+        let Direct::Asked(anchor) = &self.direct else {
+            return Err(Error::new(ErrorKind::Protocol, "the peer offers direct reads that were not asked for"));
+        };
+        self.direct = Direct::Agreed { anchor: anchor.clone(), longest: longest.into() };
+        Ok(())
+    }
+
+    /// Counts an eager message that UCX ends later.
+    #[inline]
+    pub fn on_message(&mut self) {
+        self.messages += 1;
+    }
+
+    #[inline]
+    pub fn on_message_sent(&mut self) {
+        self.messages -= 1;
+    }
+
+    #[inline]
+    pub fn announce(&mut self, end: End, len: u64, kept: Kept<R>) {
+        self.bytes += len;
+        self.records.push_back(Record { end, len, kept });
+    }
+
+    pub fn list(&mut self, seq: u32) -> Option<&mut R::List> {
+        let record = self.records.iter_mut().find(|record| record.end == End::Parts(seq))?;
+        if let Kept::List(list) = &mut record.kept { Some(list) } else { None }
+    }
+
+    /// Ends the record that has waited for this event, if there is one. This is the only way in which an announced body leaves.
+    #[inline]
+    pub fn release(&mut self, end: End) -> Option<Kept<R>> {
+        // Most reads end in their order.
+        let at = self.records.iter().position(|record| record.end == end)?;
+        let record = if at == 0 { self.records.pop_front() } else { self.records.remove(at) }?;
+        self.bytes -= record.len;
+        Some(record.kept)
+    }
+
+    /// Leaves all exposed memory to the anchor, and gives the rest of each list to `give_up`.
+    pub fn close(&mut self, mut give_up: impl FnMut(R::List)) {
+        let direct = mem::replace(&mut self.direct, Direct::Impossible);
+        let mut lists = Vec::new();
+        for record in self.records.drain(..) {
+            match (record.kept, &direct) {
+                (Kept::Exposed(memory), Direct::Agreed { anchor, .. }) => anchor.borrow_mut().push(memory),
+                (Kept::Exposed(_), _) => unreachable!("memory is exposed only after an offer"),
+                (Kept::List(list), _) => lists.push(list),
+                (Kept::ByUcx, _) => self.messages += 1,
+            }
+        }
+
+        // These run code of the application, whose panic must not free what is exposed.
+        self.bytes = 0;
+        lists.into_iter().for_each(&mut give_up);
+    }
+}
+
+impl<R: Resources> Drop for Outbound<R> {
+    fn drop(&mut self) {
+        self.close(drop);
+    }
+}
