@@ -1,16 +1,17 @@
 //! The free parts of some memory. The pool's arena and the application's regions cut their buffers from them.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+mod pairs;
+
+use std::ops::Range;
+
+use self::pairs::Pairs;
 
 /// Ranges of which no two touch. Each change takes logarithmic time.
 #[derive(Debug, Default)]
 pub struct FreeRanges {
     /// Start and length of each range, and the same the other way round.
-    by_start: BTreeMap<usize, usize>,
-    by_length: BTreeSet<(usize, usize)>,
+    by_start: Pairs,
+    by_length: Pairs,
     bytes: usize,
 }
 
@@ -21,13 +22,14 @@ impl FreeRanges {
     }
 
     /// The ranges of at least `len` bytes, shortest first.
+    #[inline]
     pub fn at_least(&self, len: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
-        self.by_length.range((len, 0)..).map(|(len, start)| *start..start + len)
+        self.by_length.range(len..usize::MAX).map(|(len, start)| start..start + len)
     }
 
     /// The ranges that begin within `bounds`.
     pub fn within(&self, bounds: Range<usize>) -> impl Iterator<Item = Range<usize>> {
-        self.by_start.range(bounds).map(|(start, len)| *start..start + len)
+        self.by_start.range(bounds).map(|(start, len)| start..start + len)
     }
 
     /// Removes `range`, which is not empty. Returns `false`, and changes nothing, unless all of it is free.
@@ -54,21 +56,22 @@ impl FreeRanges {
     }
 
     /// The last range that begins at `at` or before.
+    #[inline]
     fn last_from(&self, at: usize) -> Option<Range<usize>> {
-        self.by_start.range(..=at).next_back().map(|(start, len)| *start..start + len)
+        self.by_start.last_up_to(at).map(|(start, len)| start..start + len)
     }
 
     fn insert(&mut self, range: Range<usize>) {
         if !range.is_empty() {
-            self.by_start.insert(range.start, range.len());
+            self.by_start.insert((range.start, range.len()));
             self.by_length.insert((range.len(), range.start));
             self.bytes += range.len();
         }
     }
 
     fn remove(&mut self, range: &Range<usize>) {
-        self.by_start.remove(&range.start);
-        self.by_length.remove(&(range.len(), range.start));
+        self.by_start.remove((range.start, range.len()));
+        self.by_length.remove((range.len(), range.start));
         self.bytes -= range.len();
     }
 }

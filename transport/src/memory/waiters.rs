@@ -87,6 +87,10 @@ impl<T> Waiters<T> {
     /// Serves the requests that fit, oldest first. `grown` is the free range that has just grown, so no other one can serve any.
     pub(super) fn serve(&mut self, free: &mut FreeRanges, grown: &Range<usize>) -> Vec<(T, Cut)> {
         let mut served = Vec::new();
+        if self.all.is_empty() {
+            return served;
+        }
+
         let mut ranges = self.ranges_within(grown).into_iter().peekable();
         loop {
             let by_length = self.lengths.oldest_within(free.within(grown.clone()));
