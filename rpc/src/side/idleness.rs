@@ -30,6 +30,11 @@ impl Idleness {
         self.idle_at = self.idle_at.max(now + self.timeout + transfer);
     }
 
+    /// Notes that earlier frames are still on their way.
+    pub(super) fn postpone(&mut self, now: Instant) {
+        self.idle_at = self.idle_at.max(now + MIN_TIMEOUT);
+    }
+
     pub(super) fn last_frame(&self) -> Instant {
         self.last_frame
     }

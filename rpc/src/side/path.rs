@@ -17,20 +17,24 @@ use super::{LARGE, LARGE_IN_STREAM};
 /// A stream that has sent no large frame for this long leaves its side connection. Each move may cost it a round trip.
 const RETURN_AFTER: Duration = Duration::from_secs(1);
 
+/// Among flows, it must also have sent so many small frames in a row. On a slow link, it may only have waited for its window.
+const SMALL_BEFORE_RETURN: u8 = 16;
+
 pub(crate) struct Path {
     sides: Arc<Sides>,
     route: Route,
-    /// When a large frame has last taken a side connection.
+    /// When a large frame has last taken a side connection, and how many small ones have followed.
     large_at: Option<Instant>,
+    small: u8,
 }
 
 impl Path {
     pub(crate) fn unordered(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::Unordered, large_at: None }
+        Self { sides, route: Route::Unordered, large_at: None, small: 0 }
     }
 
     pub(crate) fn of_stream(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::MAIN, large_at: None }
+        Self { sides, route: Route::MAIN, large_at: None, small: 0 }
     }
 
     /// Returns true if a small frame takes the main connection now.
@@ -64,9 +68,12 @@ impl Path {
         if !matches!(self.route, Route::Side(_) | Route::Spread) {
             return Ok(());
         }
+
+        self.small = if is_large { 0 } else { self.small.saturating_add(1) };
+        let may_return = self.route != Route::Spread || self.small >= SMALL_BEFORE_RETURN;
         if is_large {
             self.large_at = Some(Instant::now());
-        } else if self.large_at.is_some_and(|at| at.elapsed() >= RETURN_AFTER) {
+        } else if may_return && self.large_at.is_some_and(|at| at.elapsed() >= RETURN_AFTER) {
             self.route = self.sides.return_stream(self.route).unwrap_or(self.route);
         }
         Ok(())

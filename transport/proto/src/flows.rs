@@ -34,8 +34,9 @@ const GAIN: f64 = 0.25;
 /// show it, because acknowledgements may come in bursts.
 const TRIAL_PERIODS: u32 = 6;
 
-/// A trial waits so long for each further flow. Its request may be behind a full queue.
+/// A trial waits so long for each further flow. Its messages pass the main connection's queue up to so many times, which is added.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+const QUEUE_PASSES: f64 = 3.0;
 
 /// The pause after a trial without a gain doubles between these.
 const FIRST_BACKOFF: Duration = Duration::from_secs(4);
@@ -145,7 +146,8 @@ impl Growth {
         match self.phase {
             Phase::Opening { until } => {
                 self.period = Period::new(now);
-                return self.await_flows(if sample.open > was_open { now + OPEN_TIMEOUT } else { until }, now);
+                return self
+                    .await_flows(if sample.open > was_open { until.max(now + OPEN_TIMEOUT) } else { until }, now);
             }
             Phase::Steady => self.drop_useless(sample, now),
             Phase::Trying { .. } => {}
@@ -193,7 +195,8 @@ impl Growth {
         if flows < MAX_FLOWS && sample.open >= self.wanted && now >= self.retry_at {
             self.steps.push(Step { wanted: self.wanted, flows, rate: rate.max(before) });
             self.wanted = MAX_FLOWS.min(2 * flows);
-            self.phase = Phase::Opening { until: now + OPEN_TIMEOUT };
+            let queued = (QUEUE_PASSES * sample.backlog as f64 / rate).min(MAX_BACKOFF.as_secs_f64());
+            self.phase = Phase::Opening { until: now + OPEN_TIMEOUT + Duration::from_secs_f64(queued) };
         }
     }
 

@@ -63,6 +63,10 @@ impl Sides {
             sample.is_changing |= backlog >= BACKLOG && !side.is_open();
         }
 
+        if sample.busy > 0 {
+            state.idleness.postpone(now);
+        }
+
         // A stream waits for its fence before it takes the new flows.
         sample.is_changing |= state.passed < state.fences && backlog >= BACKLOG && sample.busy == 1;
         flows.growth.on_sample(&sample, now);

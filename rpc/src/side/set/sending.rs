@@ -162,7 +162,8 @@ impl Sides {
     pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(|| self.new_state());
-        let is_alone = !state.is_spread();
+        // The offers of further flows would wait behind a stream that stays.
+        let is_alone = !state.is_spread() && state.flows.as_ref().is_none_or(|flows| flows.wanted() == 1);
         let chosen = self.wants_side(state, len, is_alone, Instant::now()).then(|| state.least_loaded()).flatten();
         // That is the fence, or else the stream's frame.
         state.traffic.expect_frame();

@@ -87,6 +87,17 @@ fn a_sender_keeps_the_flows_that_it_gets_and_asks_again_later() {
 }
 
 #[test]
+fn a_trial_waits_for_flows_whose_offers_are_behind_a_slow_queue() {
+    // The backlog takes 20 s.
+    let mut world = World { allowed: 1, ..World::new(1, 0.1, 12_000.0) };
+    world.run(5);
+    for _ in 0..50 {
+        world.run(1);
+        assert_eq!(world.growth.wanted(), 2);
+    }
+}
+
+#[test]
 fn no_connection_takes_all_places() {
     let fill = |places: &mut Places, most| (0..most).take_while(|held| places.take(*held)).count();
     let mut places = Places::new(16);
