@@ -17,11 +17,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::__private::flows::{Early, MAX_FLOWS, Sending};
-use ucrpc_transport::__private::{Wakers, side_traffic};
+use ucrpc_transport::__private::{Pacing, Source, Verdict, Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
-use self::paced::Paced;
 use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
@@ -71,6 +70,15 @@ enum Phase {
 struct Offer {
     side: u64,
     token: Token,
+}
+
+/// The blocks that stay on a main connection over RDMA.
+struct Paced {
+    pacing: Pacing,
+    /// The verdict on the last frame that came from the queue of blocks, and the length and kind of its body.
+    last: Verdict,
+    body: (u64, Source),
+    alarm: Alarm,
 }
 
 struct State {

@@ -7,22 +7,13 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::__private::{CardReads, Pacing, Source, Verdict, card_progress, card_reads};
 use ucrpc_transport::Frame;
 
-use super::{Sides, State};
+use super::{Paced, Sides, State};
 use crate::alarm::Alarm;
 use crate::side::LARGE;
 
 /// The reader looks at a window that stays full at this interval, unless a frame makes it look sooner. The timer takes
 /// the loop away from a caller that has borrowed it, so it should be rare.
 const RECHECK: Duration = Duration::from_millis(4);
-
-/// The blocks that stay on a main connection over RDMA.
-pub(super) struct Paced {
-    pacing: Pacing,
-    /// The verdict on the last frame that came from the queue of blocks, and the length and kind of its body.
-    last: Verdict,
-    body: (u64, Source),
-    alarm: Alarm,
-}
 
 impl Sides {
     /// Returns true if a block that is too short for a side connection must join the queue. This takes no lock and reads no clock.

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, mem};
 
-use super::Resources;
+use super::resources::Resources;
 use crate::{Error, ErrorKind, Result, direct::MAX_UNCONFIRMED};
 
 /// A ConnectX runs so many reads of a queue pair at once. A further one holds up all sends behind it.

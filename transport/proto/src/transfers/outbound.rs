@@ -2,11 +2,21 @@
 
 use std::{cell::RefCell, collections::VecDeque, mem, rc::Rc};
 
-use super::{JOINED, MAX_SENDS, Resources, SMALL};
+use super::resources::Resources;
 use crate::{
     Error, ErrorKind, Result,
     direct::{LENGTHS, MAX_UNCONFIRMED},
 };
+
+/// How many sends of one connection may be in progress in UCX. More would only queue inside UCX, without a limit; and
+/// while anything is queued there, UCX over shared memory reports busy instead of arming.
+pub const MAX_SENDS: u32 = 48;
+
+/// Frames up to this size, bytes, are copied into one contiguous message. That is cheaper than a second slice or a reference.
+pub const SMALL: u64 = 8 << 10;
+
+/// A list up to this size, bytes, is joined whole, because that costs less than several rendezvous.
+pub const JOINED: usize = 256 << 10;
 
 const _: () = assert!(MAX_SENDS <= MAX_UNCONFIRMED);
 

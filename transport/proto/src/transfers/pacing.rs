@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{MAX_SENDS, Unread};
+use super::outbound::{MAX_SENDS, Unread};
 
 /// The window in bytes. A frame may have half as many, and the last one may exceed the window.
 const WINDOW: u64 = 8 << 20;

@@ -1,7 +1,5 @@
 //! Takes the steps that [`Inbound`](crate::proto::transfers::Inbound) chooses for the data that is still at the peer.
 
-use bytes::Bytes;
-
 use crate::{
     Body, Error, ErrorKind, Frame, RecvBuf, Result,
     buffer::Target,
@@ -11,36 +9,13 @@ use crate::{
         receive::{self, Supply},
         ucx::incoming::{Held, deliver},
         ucx::parts::{Assembly, Remote},
+        ucx::records::{Content, Purpose, Read},
         ucx::workers::{UcxOp, gone},
         ucx::{UcxLink, start_fetch},
     },
-    plan::FetchReply,
     proto::transfers::{Stage, TransferId},
-    ucx::{Source, Window},
+    ucx::Source,
 };
-
-/// What the data is.
-pub(crate) enum Content {
-    /// The body of a frame with this head.
-    Body(Bytes),
-    /// A body that the application has postponed, and then asked for.
-    Postponed(Box<FetchReply>),
-    /// A head that has been sent before its body.
-    Head,
-    /// A frame without a body.
-    Frame,
-}
-
-pub(crate) struct Purpose {
-    pub(super) content: Content,
-    needs_receipt: bool,
-}
-
-/// One announced payload, and the memory for it.
-pub(crate) enum Read {
-    Whole { source: Source, buf: RecvBuf },
-    Part { source: Source, window: Window, seq: u32 },
-}
 
 impl UcxLink {
     /// Fetches data into `target`, or else into a buffer of the pool as soon as the quota allows.

@@ -10,17 +10,14 @@ use crate::{
     link::{
         core::ConnCore,
         io::Io,
-        ucx::{
-            UcxLink,
-            workers::{UcxOp, gone},
-        },
+        ucx::workers::{UcxOp, gone},
     },
     memory::{self, Purpose},
     outcome::Completion,
     proto::{
         header::FrameHeader,
         part::{self, Part},
-        transfers::{End, JOINED, Kept},
+        transfers::JOINED,
     },
     ucx::{EndpointId, Mode, Payload, Sent},
 };
@@ -108,7 +105,18 @@ impl Lists {
         Self { ep, large, max_lead, has_card, in_flight: 0 }
     }
 
-    fn send_part(&mut self, core: &ConnCore, io: &mut Io, sending: &mut Sending, head: &[u8]) -> Result<()> {
+    /// Announces further parts of a body in place of one that has ended. Returns true if that was the last one.
+    pub(super) fn on_part_sent(&mut self, core: &ConnCore, io: &mut Io, list: &mut Sending) -> Result<bool> {
+        self.in_flight -= 1;
+        list.in_flight -= 1;
+        while !list.pieces.is_empty() && (list.in_flight < IN_FLIGHT || self.in_flight < list.ahead) {
+            self.send_part(core, io, list, &[])?;
+        }
+        Ok(list.in_flight == 0)
+    }
+
+    /// The first part has the frame's `head`, if that is inline.
+    pub(super) fn send_part(&mut self, core: &ConnCore, io: &mut Io, sending: &mut Sending, head: &[u8]) -> Result<()> {
         let worker = io.worker_of(self.ep).ok_or_else(gone)?;
         let mut header = sending.next.encode(&sending.header, head);
         let room = worker.max_header().saturating_sub(part::LEAD_PREFIX + header.len());
@@ -136,41 +144,6 @@ impl Lists {
         sending.in_flight += 1;
         self.in_flight += 1;
         Ok(())
-    }
-}
-
-impl UcxLink {
-    /// Sends the first part of a body, with the frame's `head` if that is inline.
-    pub(super) fn send_list(&mut self, core: &ConnCore, io: &mut Io, mut list: Sending, head: &[u8]) -> Result<()> {
-        let sent = self.lists.send_part(core, io, &mut list, head);
-        self.on_announced(core, End::Parts(list.header.seq), list.next.total, Kept::List(Box::new(list)));
-        sent
-    }
-
-    /// Handles the end of a part of frame `seq`. If that ends the send, successfully or not, returns who waits for it and the result.
-    pub(crate) fn on_part_sent(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        seq: u32,
-        mut result: Result<()>,
-    ) -> Option<(Option<Completion>, Result<()>)> {
-        self.lists.in_flight -= 1;
-        let list = self.transfers.outbound.list(seq)?;
-        list.in_flight -= 1;
-        while result.is_ok()
-            && !list.pieces.is_empty()
-            && (list.in_flight < IN_FLIGHT || self.lists.in_flight < list.ahead)
-        {
-            result = self.lists.send_part(core, io, list, &[]);
-        }
-        if result.is_ok() && list.in_flight > 0 {
-            return None;
-        }
-
-        let done = list.done.take();
-        self.release(core, End::Parts(seq));
-        Some((done, result))
     }
 }
 

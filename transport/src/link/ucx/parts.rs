@@ -3,7 +3,7 @@
 use crate::{
     Body, Result,
     buffer::Target,
-    link::ucx::fetching::Read,
+    link::ucx::records::Read,
     memory,
     proto::part::{Part, Sequence},
     ucx::{Source, Windows},

@@ -1,0 +1,17 @@
+//! What the transport keeps in the records. The state machine never looks inside.
+
+pub trait Resources {
+    /// Memory that the peer reads directly.
+    type Exposed;
+    /// The pieces of a list that have not been announced.
+    type List;
+    /// What happens with the peer's data once it has arrived.
+    type Purpose;
+    /// Data that is still at the peer.
+    type Remote;
+    /// Such data together with the memory for it.
+    type Read;
+    type Registration;
+    /// The memory of a body that arrives in parts.
+    type Assembly;
+}
