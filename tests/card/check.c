@@ -265,8 +265,22 @@ static void giving_back_the_target_of_a_read_is_an_early_release(void) {
 }
 
 static void deregistering_the_source_of_a_send_is_an_early_release(void) {
+    post_buffer();
     post(IBV_WR_SEND, 1);
     ibv_dereg_mr(a.region);
+    REQUIRE(completion_of(&b).status == IBV_WC_SUCCESS);
+    REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS);
+}
+
+static void deregistering_what_a_peer_reads_is_an_early_release(void) {
+    post(IBV_WR_RDMA_READ, LEN);
+    ibv_dereg_mr(b.region);
+}
+
+static void a_poster_may_deregister_a_target_and_then_end_its_pair(void) {
+    post(IBV_WR_RDMA_READ, LEN);
+    ibv_dereg_mr(a.region);
+    ibv_destroy_qp(a.pair);
 }
 
 static void freeing_the_source_of_a_send_is_an_early_release(void) {
@@ -400,6 +414,8 @@ static const struct {
     CASE(giving_back_the_source_of_a_read_is_an_early_release),
     CASE(giving_back_the_target_of_a_read_is_an_early_release),
     CASE(deregistering_the_source_of_a_send_is_an_early_release),
+    CASE(deregistering_what_a_peer_reads_is_an_early_release),
+    CASE(a_poster_may_deregister_a_target_and_then_end_its_pair),
     CASE(freeing_the_source_of_a_send_is_an_early_release),
     CASE(memory_is_free_beside_a_read_after_it_and_behind_a_closed_pair),
     CASE(a_late_read_outlasts_the_retries_and_gets_the_later_bytes),
