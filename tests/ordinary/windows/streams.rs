@@ -103,7 +103,7 @@ async fn play(flow: &mut Flow, mut random: Rng, most: usize) {
     flow.drain().await;
 }
 
-/// The model: each message arrives once and in order, a writer stays within its connection's share, and calls go on beside it.
+/// Checks that each message arrives once and in order, that no writer exceeds its connection's share, and that calls still succeed.
 pub async fn growth_keeps_generated_streams_whole(over: &'static Over) {
     const QUOTA: usize = 96 * MIB;
     let seed = std::env::var("UCRPC_SEED").map_or(1, |text| text.parse().expect("a number"));

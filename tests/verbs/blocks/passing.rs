@@ -1,4 +1,4 @@
-//! Small calls beside blocks, in both directions. A thread that loses its core can spoil an attempt, so the median counts.
+//! Tests that small calls overtake blocks in both directions. Preemption can distort an attempt, so the tests check the median.
 
 use std::{cell::Cell, time::Duration};
 

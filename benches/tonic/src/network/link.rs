@@ -31,7 +31,9 @@ impl Link {
     pub(crate) fn start(network: Network, [left, right]: [File; 2]) -> Self {
         let (running, dropped) = mpsc::channel();
         thread::spawn(move || {
-            let (mut there, mut back, mut buffer) = (Direction::default(), Direction::default(), vec![0; MTU]);
+            let mut there = Direction::default();
+            let mut back = Direction::default();
+            let mut buffer = vec![0; MTU];
             while dropped.recv_timeout(network.round_trip / STEPS) == Err(RecvTimeoutError::Timeout) {
                 there.step(network, &left, &right, &mut buffer);
                 back.step(network, &right, &left, &mut buffer);

@@ -81,7 +81,9 @@ mod tests {
     #[test]
     fn the_set_agrees_with_a_tree_while_it_grows_and_shrinks() {
         let mut random = fastrand::Rng::with_seed(104);
-        let (mut pairs, mut model, mut steps_as_tree) = (Pairs::default(), BTreeSet::new(), 0);
+        let mut pairs = Pairs::default();
+        let mut model = BTreeSet::new();
+        let mut steps_as_tree = 0;
         for step in 0..2000 {
             let (pair, grows) = ((random.usize(..20), random.usize(..3)), step / 200 % 2 == 0);
             if grows && model.insert(pair) {

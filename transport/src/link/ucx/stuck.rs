@@ -57,7 +57,9 @@ impl UcxLink {
     /// Asking the card costs a request, so that waits until a report is due.
     fn sampler<'a>(&self, io: &'a mut Io) -> impl FnOnce() -> Sample + use<'a> {
         let eager = self.transfers.outbound.rendezvous_from.min(self.numbering.proto.in_flight_bytes());
-        let (ep, reads, longest) = (self.ep, self.transfers.inbound.ended(), eager.max(self.longest_read as u64));
+        let longest = eager.max(self.longest_read as u64);
+        let reads = self.transfers.inbound.ended();
+        let ep = self.ep;
         move || {
             let Some(engine) = io.engine_of(ep) else { return Sample::default() };
             let activity = Activity { reads, arrivals: engine.arrivals, empty_polls: engine.empty_polls };
