@@ -1,4 +1,4 @@
-//! What short queues save, what they cost, and that only the dispatchers which ask for them get them.
+//! What short queues save, what they cost, and that only the dispatchers which ask for them get them. No send queue stays full.
 
 use futures_util::future::{join_all, try_join_all};
 use libtest_mimic::Trial;
@@ -26,6 +26,7 @@ use crate::{
 const SMALL: &str = "a_client_with_two_cards_stays_small_and_its_later_server_gets_long_queues";
 const USUAL: &str = "no_sender_waits_for_a_busy_client_with_default_settings";
 const SHORT: &str = "even_three_senders_wait_for_a_busy_client_with_short_queues_and_lose_nothing";
+const LENGTHS: &str = "calls_of_one_length_never_stall_a_send_queue";
 
 const MIB: u64 = 1 << 20;
 
@@ -36,7 +37,9 @@ const CALLS: usize = 768;
 const ANSWER: usize = 6 << 10;
 
 pub fn trials() -> Vec<Trial> {
-    [SMALL, USUAL, SHORT].map(|case| child::trial(format!("queues/{case}"), &[])).into()
+    let tuned = child::trial(format!("queues/{LENGTHS}_with_moderation"), &[("UCX_RC_MLX5_TX_CQ_MODERATION", "100")]);
+    let plain = [SMALL, USUAL, SHORT, LENGTHS].map(|case| child::trial(format!("queues/{case}"), &[]));
+    plain.into_iter().chain([tuned]).collect()
 }
 
 pub async fn run(case: &str) {
@@ -47,6 +50,7 @@ pub async fn run(case: &str) {
         }
         USUAL => assert_eq!(burst(DispatcherConfig::default(), SERVERS).await, 0),
         SHORT => assert!(burst(short(), 3).await > 0),
+        _ if case.starts_with(LENGTHS) => repeat_each_length().await,
         "dial-and-listen" => dial_and_listen().await,
         "serve" => serve().await,
         _ => panic!("there is no case {case}"),
@@ -115,6 +119,20 @@ async fn echo(client: &EchoClient, payload: &'static str, len: usize) -> Result<
     let sent = Bytes::from(sent);
     assert!(*client.echo(request(payload)).attachment(sent.clone()).await?.attachment() == sent);
     Ok(())
+}
+
+/// On a ConnectX, a short message takes one to four blocks of the send queue, which only a later send's completion frees.
+async fn repeat_each_length() {
+    let mut servers = Peer::start("queues", "serve");
+    let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).expect("a thread");
+    let client = connect(servers.read_address(), &dispatcher).await;
+
+    for len in (0..256).step_by(24) {
+        for _ in 0..100 {
+            echo(&client, "", len).await.unwrap_or_else(|status| panic!("with {len} bytes: {status}"));
+        }
+    }
+    assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
 }
 
 async fn dial_and_listen() {
