@@ -37,9 +37,10 @@ const CALLS: usize = 768;
 const ANSWER: usize = 6 << 10;
 
 pub fn trials() -> Vec<Trial> {
-    let tuned = child::trial(format!("queues/{LENGTHS}_with_moderation"), &[("UCX_RC_MLX5_TX_CQ_MODERATION", "100")]);
+    let settings = [("UCX_RC_MLX5_TX_CQ_MODERATION", "100"), ("UCX_RC_TX_QUEUE_LEN", "32"), ("UCX_RC_TX_MAX_BB", "64")];
+    let tuned = settings.map(|setting| child::trial(format!("queues/{LENGTHS}_with_{}", setting.0), &[setting]));
     let plain = [SMALL, USUAL, SHORT, LENGTHS].map(|case| child::trial(format!("queues/{case}"), &[]));
-    plain.into_iter().chain([tuned]).collect()
+    plain.into_iter().chain(tuned).collect()
 }
 
 pub async fn run(case: &str) {
