@@ -122,8 +122,9 @@ impl Body {
     /// Kept out of [`len`](Self::len), so that the compiler inlines the usual cases.
     fn len_of_rest(&self) -> u64 {
         match self {
-            Self::Empty | Self::Bytes(_) => self.len(),
-            Self::Segments(segments) => segments.iter().map(|s| s.len() as u64).sum(),
+            Self::Empty => 0,
+            Self::Bytes(bytes) => bytes.len() as u64,
+            Self::Segments(segments) => total_len(segments),
             Self::Buf(buf) => buf.len() as u64,
             Self::Pending(pending) => pending.len(),
             Self::InList(len) => *len,
@@ -168,6 +169,12 @@ impl Body {
             Self::Pending(_) | Self::InList(_) => None,
         }
     }
+}
+
+/// Inlined, this loop would make every other kind of body save its registers.
+#[inline(never)]
+fn total_len(segments: &[Bytes]) -> u64 {
+    segments.iter().map(|segment| segment.len() as u64).sum()
 }
 
 impl fmt::Debug for Body {

@@ -65,28 +65,42 @@ impl ErrorKind {
 /// Cloning is cheap, because everyone who waits on a connection gets the error that ended it.
 ///
 /// Its text contains the cause, and it has no `source()`, because most programs log only that text.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct Error {
+#[derive(Clone, PartialEq, Eq, thiserror::Error)]
+pub struct Error(
+    // Boxed, so that a `Result<()>` fits into a register.
+    Box<Details>,
+);
+
+#[derive(Clone, PartialEq, Eq)]
+struct Details {
     kind: ErrorKind,
     text: Cow<'static, str>,
     os: Option<i32>,
     ucx: Option<i8>,
 }
 
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Details { kind, text, os, ucx } = &*self.0;
+        f.debug_struct("Error").field("kind", kind).field("text", text).field("os", os).field("ucx", ucx).finish()
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The system's own words are in the text. To a reader, a port in use is no invalid argument.
-        if self.kind != ErrorKind::Invalid || self.os.is_none() {
-            write!(f, "{}: ", self.kind.as_str())?;
+        if self.0.kind != ErrorKind::Invalid || self.0.os.is_none() {
+            write!(f, "{}: ", self.0.kind.as_str())?;
         }
-        f.write_str(&self.text)
+        f.write_str(&self.0.text)
     }
 }
 
 impl Error {
     /// An error of `kind`, with a text that says what happened and, where it can, what to do.
+    #[cold]
     pub fn new(kind: ErrorKind, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, text: text.into(), os: None, ucx: None }
+        Self(Box::new(Details { kind, text: text.into(), os: None, ucx: None }))
     }
 
     /// Wraps an I/O error. `doing` names the operation that failed.
@@ -107,34 +121,34 @@ impl Error {
             io::ErrorKind::InvalidInput => ErrorKind::Invalid,
             _ => ErrorKind::System,
         };
-        Self { kind, text: format!("{doing}: {error}").into(), os: error.raw_os_error(), ucx: None }
+        Self(Box::new(Details { kind, text: format!("{doing}: {error}").into(), os: error.raw_os_error(), ucx: None }))
     }
 
     /// Adds the UCX status that caused the error.
     #[must_use]
     pub fn with_ucx(mut self, status: i8) -> Self {
-        self.ucx = Some(status);
+        self.0.ucx = Some(status);
         self
     }
 
     /// The kind of error, for programs to match on.
     pub fn kind(&self) -> ErrorKind {
-        self.kind
+        self.0.kind
     }
 
     /// The text, without the kind.
     pub fn text(&self) -> &str {
-        &self.text
+        &self.0.text
     }
 
     /// The `errno` that caused the error, if the operating system reported one.
     pub fn os_error(&self) -> Option<i32> {
-        self.os
+        self.0.os
     }
 
     /// The `ucs_status_t` that caused the error, if UCX reported one.
     pub fn ucx_status(&self) -> Option<i8> {
-        self.ucx
+        self.0.ucx
     }
 }
 
@@ -252,13 +266,13 @@ pub trait ErrorExt {
 
 impl ErrorExt for Error {
     fn with_os(mut self, error: &io::Error) -> Self {
-        self.os = error.raw_os_error();
+        self.0.os = error.raw_os_error();
         self
     }
 
     fn at(mut self, address: Option<SocketAddr>) -> Self {
-        if let Some(address) = address.map(|address| address.to_string()).filter(|at| !self.text.contains(at)) {
-            self.text = format!("{} ({address})", self.text).into();
+        if let Some(address) = address.map(|address| address.to_string()).filter(|at| !self.0.text.contains(at)) {
+            self.0.text = format!("{} ({address})", self.0.text).into();
         }
         self
     }

@@ -15,7 +15,10 @@ use super::{
     region::{Adoption, Attempt, Handle, Region},
     registration::{self, Registrar},
 };
-use crate::{lock::Mutex, proto::pinning::Reason};
+use crate::{
+    lock::Mutex,
+    proto::pinning::{Reason, Use},
+};
 
 /// The least time between two attempts to register a region. Each may pin all of it before it fails, and UCX logs errors for each.
 pub(super) const RETRY: Duration = Duration::from_secs(30);
@@ -106,7 +109,21 @@ pub(crate) enum Found {
 /// The registration of the adopted region that has `bytes`, if this registrar has made one.
 pub(crate) fn registration(bytes: &[u8], registrar: &impl Registrar) -> Option<Handle> {
     let region = Region::of(bytes).filter(|_| !bytes.is_empty())?;
-    let mut adoption = region.adoption.as_ref()?.lock();
+    existing(region.adoption.as_ref()?, registrar)
+}
+
+/// The same for any region, because looking for each kind in turn would take the arena's lock several times.
+pub(crate) fn registration_to_send(bytes: &[u8], registrar: &impl Registrar) -> Option<Handle> {
+    let region = Region::of(bytes).filter(|_| !bytes.is_empty())?;
+    match &region.adoption {
+        Some(adoption) => existing(adoption, registrar),
+        None => registration::find(&region, Use::Kept(bytes.len())),
+    }
+}
+
+#[inline]
+fn existing(adoption: &Mutex<Adoption>, registrar: &impl Registrar) -> Option<Handle> {
+    let mut adoption = adoption.lock();
     if adoption.has_ended {
         return None;
     }

@@ -23,6 +23,7 @@ impl<T: Send + Sync> PerProcess<T> {
     }
 
     /// The value of this process.
+    #[inline]
     pub fn get(&'static self) -> &'static T {
         loop {
             let known = self.value.load(Ordering::Acquire);
@@ -30,11 +31,16 @@ impl<T: Send + Sync> PerProcess<T> {
             if let Some((_, value)) = unsafe { known.as_ref() }.filter(|(process, _)| process.is_this()) {
                 return value;
             }
-            let made = Box::into_raw(Box::new((Process::this(), (self.make)())));
-            if self.value.compare_exchange(known, made, Ordering::Release, Ordering::Relaxed).is_err() {
-                // SAFETY: it comes from a box and was not published, so no other thread knows it.
-                drop(unsafe { Box::from_raw(made) });
-            }
+            self.replace(known);
+        }
+    }
+
+    #[cold]
+    fn replace(&self, known: *mut (Process, T)) {
+        let made = Box::into_raw(Box::new((Process::this(), (self.make)())));
+        if self.value.compare_exchange(known, made, Ordering::Release, Ordering::Relaxed).is_err() {
+            // SAFETY: it comes from a box and was not published, so no other thread knows it.
+            drop(unsafe { Box::from_raw(made) });
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) enum Access {
     /// By the registration of a region, which also owns the packed key.
     Region { memh: sys::ucp_mem_h, key: Option<NonNull<[u8]>>, _region: Handle },
     /// By a handle for this operation.
-    Single(Mapping),
+    Single(Box<Mapping>),
     /// As that access says, but UCX pins the memory once more, which the charge pays for.
     PinnedTwice(Box<(Self, Charge)>),
     /// By copying, with this datatype.

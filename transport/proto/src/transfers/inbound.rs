@@ -114,6 +114,12 @@ impl<R: Resources> Inbound<R> {
         self.next_id - self.records.len() as u64
     }
 
+    /// Returns true if a record needs memory or a place in the queue pair.
+    #[inline]
+    pub fn has_waiting(&self) -> bool {
+        self.counts.announced + self.counts.placed > 0
+    }
+
     #[inline]
     fn has_place(&self) -> bool {
         self.counts.reading + self.counts.registering < self.limits.reads

@@ -42,14 +42,18 @@ impl UcxLink {
     }
 
     /// Gives the data of frame `seq` its memory.
-    #[inline]
+    #[inline(always)]
     fn place(&mut self, seq: u32, data: Remote, target: Target) -> Result<Stage<Self>> {
         self.fetching_bytes += target.pool_buffer().map_or(0, |buf| buf.len() as u64);
         if data.is_whole() && (!target.is_list() || data.len == 0) {
             let buf = target.into_buffer().unwrap_or_else(|| Vec::new().into());
             return Ok(Stage::Placed(Read::Whole { source: data.first, buf }));
         }
+        self.place_parts(seq, data, target)
+    }
 
+    #[inline(never)]
+    fn place_parts(&mut self, seq: u32, data: Remote, target: Target) -> Result<Stage<Self>> {
         if self.transfers.inbound.assembly(seq).is_some() {
             return Err(Error::new(ErrorKind::Protocol, format!("two bodies for frame {seq}")));
         }
@@ -132,7 +136,7 @@ impl UcxLink {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(&mut self, core: &ConnCore, io: &mut Io, id: TransferId, read: Read) -> Result<()> {
         let (Read::Whole { source, .. } | Read::Part { source, .. }) = &read;
         self.longest_read = self.longest_read.max(source.len());
@@ -176,7 +180,9 @@ impl UcxLink {
         }
 
         let was_short = self.memory.is_waiting();
-        self.start_reads(core, io)?;
+        if was_short || self.transfers.inbound.has_waiting() {
+            self.start_reads(core, io)?;
+        }
         Ok(is_body && !was_short && !self.memory.is_waiting() && self.held.is_empty())
     }
 
