@@ -29,13 +29,15 @@ const NEVER: Duration = Duration::from_secs(3600);
 
 const PASSING: &str = "a_small_call_passes_a_block_only_at_a_concurrent_server_and_a_cancellation_never";
 const QUEUE: &str = "a_small_call_passes_a_deep_queue_of_blocks";
+const SIDES: &str = "a_side_connection_opens_only_when_either_end_needs_it";
 const ABANDONED: &str = "a_peer_that_resumes_after_the_close_reads_no_reused_memory";
 const UNREGISTERED: &str = "a_target_that_cannot_be_registered_gets_its_bytes";
 const SEEDED: &str = "every_byte_is_right_with_seed_";
 
 pub fn trials() -> Vec<Trial> {
-    let names =
-        (0..scaled(2, 20)).map(|seed| format!("{SEEDED}{seed}")).chain([ABANDONED, UNREGISTERED].map(String::from));
+    let names = (0..scaled(4, 24))
+        .map(|seed| format!("{SEEDED}{seed}"))
+        .chain([SIDES, ABANDONED, UNREGISTERED].map(String::from));
     let passing = child::trial(format!("blocks/{PASSING}"), &[("CARD_DELAY_NS", "10000000")]);
     let queue = child::trial(format!("blocks/{QUEUE}"), &[("CARD_DELAY_NS", "4000000")]);
     names
@@ -51,6 +53,7 @@ pub async fn run(name: &str) {
 
     match name {
         PASSING => passing::pass_one_block().await,
+        SIDES => open_sides_on_demand().await,
         QUEUE => passing::pass_a_queue().await,
         ABANDONED => abandon().await,
         UNREGISTERED => receive_unregistered().await,
@@ -67,6 +70,10 @@ fn request(command: &str, block: &Range<usize>) -> EchoRequest {
 fn ask(server: &mut Peer, name: &str) -> usize {
     server.write_line(name);
     server.read_line().parse().expect("a number")
+}
+
+fn dispatcher() -> Dispatcher {
+    Dispatcher::spawn(DispatcherConfig::default()).expect("a dispatcher")
 }
 
 fn signal(peer: &Peer, signal: Signal) {
@@ -89,6 +96,33 @@ async fn dial(channel: ChannelBuilder) -> EchoClient {
     let client = EchoClient::new(channel);
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
     client
+}
+
+async fn open_sides_on_demand() {
+    const LARGE: Range<usize> = 0..256 * KIB;
+
+    for cause in ["heap put", "heap get", "postponed body"] {
+        let is_postponed = cause == "postponed body";
+        let mut server = Peer::start_with("blocks", "serve", &[("ON_DEMAND", "1")][..is_postponed.into()]);
+        let client = dial(Channel::builder(server.read_address())).await;
+        let block = in_new_region(&CONTENT[LARGE]).await;
+        for _ in 0..50 {
+            client.echo(request("ignore", &LARGE)).attachment(block.clone()).await.expect("a block");
+            client.echo(request("ignore", &BLOCK)).await.expect("a small call");
+        }
+
+        if !is_postponed {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            assert_eq!(ask(&mut server, "side connections"), 0);
+
+            let call = match cause {
+                "heap put" => client.echo(request("ignore", &LARGE)).attachment(CONTENT.slice(LARGE)),
+                _ => client.echo(request("get", &LARGE)),
+            };
+            call.await.expect("a block");
+        }
+        until(&format!("a {cause} opens a side connection"), || ask(&mut server, "side connections") == 1).await;
+    }
 }
 
 async fn abandon() {
@@ -188,9 +222,13 @@ async fn call_until_killed() {
 
 async fn draw(seed: u64) {
     let mut random = Rng::with_seed(seed);
-    let mut server = Peer::start_with("blocks", "serve", &[("ON_DEMAND", "1")][..seed as usize % 2]);
+    let options = [("ON_DEMAND", seed % 2 == 1), ("OWN_DISPATCHER", seed % 3 == 2)];
+    let environment: Vec<_> = options.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (*name, "1")).collect();
+    let mut server = Peer::start_with("blocks", "serve", &environment);
+
     let address = server.read_address();
-    let client = connect(Channel::builder(&address)).await;
+    let channel = Channel::builder(&address);
+    let client = connect(if seed % 4 >= 2 { channel.on(dispatcher()) } else { channel }).await;
 
     for _ in 0..2 {
         let mut victim = Peer::start_with("blocks", "victim", &[("SERVER", &address)]);

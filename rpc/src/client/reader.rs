@@ -20,7 +20,9 @@ use super::send_queue::Lane;
 use crate::alarm::{Alarm, until};
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, allow_passing, is_control};
-use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, is_pushed, split_payload};
+use crate::streams::{
+    Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, is_pushed, split_attached, split_payload,
+};
 use crate::wire::outage::OutageFrame;
 use crate::wire::{Incoming, Layout, Meta, PlainResponse, PlainStreamFrame, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
@@ -56,7 +58,7 @@ impl Portable for Reader {
         }
         for _ in 0..FRAMES_PER_TURN {
             let handled = if let Some(mut head) = frames.pop_head() {
-                if let Some(plain) = self.conn.decode_plain(&head) {
+                if let Some(plain) = self.conn.decode_plain(&head, 0) {
                     let len = head.len() as u64;
                     head.advance(plain.message_at);
                     self.answers.push_plain(plain.correlation_id, head, len);
@@ -252,13 +254,26 @@ impl Conn {
             return Ok(());
         }
         let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"))?;
-        self.on_frame(head, body, answers, backpressure)
+        let Some(plain) = self.decode_plain(&head, body.len() as u64).filter(|_| !body.is_empty()) else {
+            return self.on_frame(head, body, answers, backpressure);
+        };
+
+        let len = (head.len() + body.len()) as u64;
+        self.on_success(plain.correlation_id, split_attached(head, plain.message_at, body), len, answers);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn on_success(&self, id: i64, (message, attachment): (Bytes, Bytes), len: u64, answers: &mut Answers) {
+        let response = Decoded::new(message, self.receive_buffers.copy_in(id, attachment));
+        answers.push(id, Answer::Decoded(Ok(response)), len);
     }
 
     /// The first response is never taken for a plain one, because it [says something](Self::note) about the server.
     #[inline(always)]
-    fn decode_plain(&self, frame: &[u8]) -> Option<PlainResponse> {
-        PlainResponse::decode(frame, &self.limits).filter(|_| frame.len() <= self.max_message && self.is_settled())
+    fn decode_plain(&self, head: &[u8], body_len: u64) -> Option<PlainResponse> {
+        PlainResponse::decode(head, body_len, &self.limits)
+            .filter(|_| head.len() <= self.max_message && self.is_settled())
     }
 
     /// Handles a frame without a body that is no plain response.
@@ -300,9 +315,7 @@ impl Conn {
         match incoming {
             Incoming::Call(layout) if self.is_bare_success(&meta, layout) => {
                 drop(meta);
-                let (message, attachment) = split_payload(head, body, layout);
-                let response = Decoded::new(message, self.receive_buffers.copy_in(id, attachment));
-                answers.push(id, Answer::Decoded(Ok(response)), len);
+                self.on_success(id, split_payload(head, body, layout), len, answers);
             }
             Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout, answers),
             Incoming::Stream(strm) => {
@@ -349,9 +362,14 @@ impl Conn {
             answers.deliver(self);
             match meta.signal {
                 Signal::Hello if is_control(meta) => {
-                    allow_passing(&self.sender);
+                    let begins_passing = allow_passing(&self.sender).is_some();
                     let (message, _) = split_payload(head.clone(), body, layout);
-                    self.streams.sides.iter().for_each(|sides| sides.on_control(message.clone()));
+                    if let Some(sides) = &self.streams.sides {
+                        sides.on_control(message);
+                        if begins_passing {
+                            self.calls().move_large(LARGE);
+                        }
+                    }
                 }
                 Signal::GoAway => self.retired.store(true, Ordering::Release),
                 Signal::Hello => self.calls().set_running(id),

@@ -1,5 +1,6 @@
 //! Buffers that callers supplied for the attachments of their responses.
 
+use std::collections::hash_map::Entry;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
@@ -11,7 +12,7 @@ use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mute
 use super::call::{Call, RawCaller};
 use crate::Status;
 use crate::call::{RecvLoan, Response, ResponseMemory, SharedList};
-use crate::wire::{Limits, PrpcHead, Step, parse, plain::peek_attachment};
+use crate::wire::{Limits, PlainResponse, PrpcHead, Step, parse};
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// Makes the call, and receives the response's attachment into a list of buffers, which are filled one after the other.
@@ -106,10 +107,8 @@ impl ReceiveBuffers {
 
     fn take_if(&self, id: i64, wanted: impl FnOnce(&ResponseMemory) -> bool) -> Option<ResponseMemory> {
         let mut waiting = self.lock();
-        if !wanted(waiting.get(&id)?) {
-            return None;
-        }
-        let found = waiting.remove(&id);
+        let Entry::Occupied(entry) = waiting.entry(id) else { return None };
+        let found = wanted(entry.get()).then(|| entry.remove());
         self.count.store(waiting.len(), Ordering::Release);
         found
     }
@@ -137,8 +136,8 @@ impl ReceiveBuffers {
     }
 
     fn find(&self, announced: &Announcement<'_>) -> Option<RecvPlan> {
-        let (id, len, is_packed) = match peek_attachment(announced.head, &self.limits) {
-            Some((id, len)) => (id, len, false),
+        let (id, len, is_packed) = match PlainResponse::decode(announced.head, announced.body_len, &self.limits) {
+            Some(plain) => (plain.correlation_id, announced.body_len, false),
             None => {
                 let Ok(Step::Prpc(PrpcHead { meta, layout })) = parse(announced.head, &self.limits) else {
                     return None;

@@ -14,13 +14,14 @@ pub(super) type Token = [u8; 16];
 /// All but [`Self::Join`] and some fences travel on the main connection. The server numbers the side connections of each main one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Control {
-    /// The server invites the client to open a side connection. An ordered server's is only for streams.
-    Offer { side: u64, token: Token, takes_calls: bool },
+    /// The server invites the client to open a side connection. An ordered server's is only for streams. If the offer `can_wait`,
+    /// the server sends [`Self::More`] when it needs the connection itself.
+    Offer { side: u64, token: Token, takes_calls: bool, can_wait: bool },
     /// The client's first frame on a side connection.
     Join { token: Token },
     /// The server has accepted the token.
     Joined { side: u64 },
-    /// The client asks for another offer.
+    /// The client asks for another offer, or the server asks it to take the open one.
     More,
     /// Asks for [`Self::Passed`] with this number, which grows.
     Fence(u64),
@@ -64,7 +65,9 @@ impl Control {
     fn fields(self) -> Fields {
         let of = |kind, side, count, token: &[u8]| Fields { kind, side, count, token: Bytes::copy_from_slice(token) };
         match self {
-            Self::Offer { side, token, takes_calls } => of(if takes_calls { 1 } else { 11 }, side, 0, &token),
+            Self::Offer { side, token, takes_calls, can_wait } => {
+                of(if takes_calls { 1 } else { 11 }, side, can_wait.into(), &token)
+            }
             Self::Join { token } => of(2, 0, 0, &token),
             Self::Joined { side } => of(3, side, 0, &[]),
             Self::More => of(4, 0, 0, &[]),
@@ -83,7 +86,7 @@ impl Control {
         let Fields { kind, side, count, token } = Fields::decode(message).ok()?;
         let token = Token::try_from(&token[..]).ok();
         Some(match kind {
-            1 | 11 => Self::Offer { side, token: token?, takes_calls: kind == 1 },
+            1 | 11 => Self::Offer { side, token: token?, takes_calls: kind == 1, can_wait: count == 1 },
             2 => Self::Join { token: token? },
             3 => Self::Joined { side },
             4 => Self::More,
@@ -132,7 +135,7 @@ mod tests {
             let (side, count) = (random.u64(..), random.u64(..) >> random.u32(..64));
             let token = random.u128(..).to_le_bytes();
             let all = [
-                Control::Offer { side, token, takes_calls: random.bool() },
+                Control::Offer { side, token, takes_calls: random.bool(), can_wait: random.bool() },
                 Control::Flows(count),
                 Control::Handled(count),
                 Control::Join { token },

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::__private::flows::{Early, MAX_FLOWS, Sending};
-use ucrpc_transport::__private::{Pacing, Source, Verdict, Wakers, side_traffic};
+use ucrpc_transport::__private::{Pacing, Source, Verdict, Wakers, card_reads, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
@@ -41,10 +41,21 @@ pub(crate) enum Role {
     Client(Option<Arc<SideDispatchers>>, Dial),
 }
 
+impl Role {
+    fn dispatchers(&self) -> Option<&SideDispatchers> {
+        match self {
+            Self::Server(tokens) => tokens.dispatchers.as_deref(),
+            Self::Client(dispatchers, _) => dispatchers.as_deref(),
+        }
+    }
+}
+
 pub(crate) struct Sides {
     pub(crate) main: Sender,
     role: Role,
     may_have_flows: bool,
+    /// This side has dispatchers for side connections over this transport, and so wants them not only to fill a network.
+    is_eager: bool,
     /// How long closing may take.
     linger: Duration,
     /// `None` until the first large frame or offer, so that other connections need no memory for it.
@@ -92,6 +103,9 @@ struct State {
     takes_calls: bool,
     /// A server should make an offer.
     is_wanted: bool,
+    /// A client takes each offer at once. Over RDMA, that costs both ends a UCX worker, so it is false until one of them has had a frame
+    /// that does not suit the main connection.
+    is_required: bool,
     /// Attempts to open one that have failed in a row, and the earliest time for the next.
     failures: u32,
     retry_at: Instant,
@@ -132,6 +146,7 @@ impl State {
             offers: 0,
             takes_calls: false,
             is_wanted: false,
+            is_required: false,
             failures: 0,
             retry_at: now,
             idleness: Idleness::new(now),
@@ -197,22 +212,20 @@ fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
 }
 
 impl Sides {
-    /// `None` if the main connection's transport cannot have side connections.
+    /// `None` if the main connection can have no side connections, and its blocks need no pacing.
     pub(crate) fn new(main: Sender, role: Role, linger: Duration) -> Option<Arc<Self>> {
         let may_have_flows = are_possible(&main);
+        let transport = main.transport()?;
+        let is_eager = role.dispatchers().is_some_and(|own| own.serve(transport));
+
         let (state, has_waiting_block, task) = Default::default();
-        let sides = Self { main, role, may_have_flows, linger, state, has_waiting_block, task };
-        let transport = sides.main.transport()?;
-        sides.dispatchers().map_or(may_have_flows, |own| own.serve(transport)).then(|| Arc::new(sides))
+        let sides = Self { main, role, may_have_flows, is_eager, linger, state, has_waiting_block, task };
+        let may_pace = card_reads(&sides.main).is_some() && !sides.is_ordered_server();
+        (is_eager || may_have_flows || may_pace).then(|| Arc::new(sides))
     }
 
     fn new_state(&self) -> Box<State> {
         State::new(self.may_have_flows)
-    }
-
-    /// Returns true if this side wants a side connection for any large frame, and not only to fill a network.
-    fn is_eager(&self) -> bool {
-        self.dispatchers().is_some()
     }
 
     pub(crate) fn is_ordered_server(&self) -> bool {
@@ -222,13 +235,6 @@ impl Sides {
     /// Returns true if a client knows that its server is concurrent.
     pub(crate) fn may_reorder_calls(&self) -> bool {
         self.state.lock().as_ref().is_some_and(|state| state.takes_calls)
-    }
-
-    fn dispatchers(&self) -> Option<&SideDispatchers> {
-        match &self.role {
-            Role::Server(tokens) => tokens.dispatchers.as_deref(),
-            Role::Client(dispatchers, _) => dispatchers.as_deref(),
-        }
     }
 
     /// Returns false until the first large frame or offer.

@@ -14,7 +14,7 @@ use crate::{Code, Status};
 pub(crate) const PROBE_ID: i64 = 1;
 
 /// The longest message that is copied without an allocation when it is taken from beside its attachment, bytes.
-const SHORT_MESSAGE: u32 = 2 << 10;
+const SHORT_MESSAGE: usize = 2 << 10;
 
 /// Finds the parts of a frame that has `body_len` bytes after `head`, and decodes a call's meta into `meta`, which must be the
 /// default one. The peer's transport may have cut the frame anywhere after the meta.
@@ -63,16 +63,27 @@ fn split_in_two(mut head: Bytes, body: Bytes, layout: Layout) -> (Bytes, Bytes) 
         head.advance(body_at);
         return (body, head);
     }
-    if head.len() == body_at && (1..=SHORT_MESSAGE).contains(&layout.message_len) {
-        // Whoever keeps the message must not keep the attachment, which may lie in the same memory.
-        return (small::copy(&head[message_at..]), keep::part(body, len));
+    if head.len() == body_at {
+        return split_attached(head, message_at, body);
     }
-    if head.len() == message_at && (layout.body_len == 0 || layout.message_len == 0) {
-        return if layout.body_len == 0 { (body, Bytes::new()) } else { (Bytes::new(), body) };
+    if head.len() == message_at && layout.body_len == 0 {
+        return (body, Bytes::new());
     }
     // The application may keep one of them, and both may lie in the same memory.
     let part = |from, to| keep::part(range(&head, &body, from, to), len);
     (part(message_at, body_at), part(body_at, len))
+}
+
+/// Does the same as [`split_payload`] for a frame whose body is its attachment.
+#[inline(always)]
+pub(crate) fn split_attached(head: Bytes, message_at: usize, body: Bytes) -> (Bytes, Bytes) {
+    let len = head.len() + body.len();
+    // Whoever keeps the message must not keep the attachment, which may lie in the same memory.
+    match head.len() - message_at {
+        0 => (Bytes::new(), body),
+        1..=SHORT_MESSAGE => (small::copy(&head[message_at..]), keep::part(body, len)),
+        _ => (keep::part(head.slice(message_at..), len), keep::part(body, len)),
+    }
 }
 
 /// The bytes from `from` to `to` of head and body together. They are copied only if they are in both.

@@ -1,5 +1,6 @@
 //! Reads a *plain* frame: a request with nothing but names, a timeout and metadata, a successful response with nothing but a
-//! message, or a stream's frame. Almost all small calls consist of two such frames.
+//! message, or a stream's frame. Almost all calls consist of two such frames. Either may have an attachment, if that is exactly
+//! the body of the transport's frame.
 //!
 //! This reports no errors. It leaves each frame that it does not recognise to [`locate`](super::locate), which reads plain frames in
 //! the same way, but has to fill a whole [`Meta`].
@@ -11,29 +12,29 @@ use super::{
     Limits, Meta, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Signal, Step, StreamFrameMeta, UserFields, parse,
 };
 
-/// The meta of a whole frame within `limits`, if the frame is of this protocol: `PRPC` or else `STRM`.
+/// The meta of a frame within `limits` that has `body_len` bytes after `head`, if it is of this protocol: `PRPC` or else `STRM`.
 #[inline(always)]
-fn meta_of<'a>(frame: &'a [u8], is_prpc: bool, limits: &Limits) -> Option<&'a [u8]> {
-    let header = Header::decode(frame).filter(|header| header.is_prpc == is_prpc)?;
-    let meta = frame[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
-    (header.frame_len() == frame.len() as u64 && header.is_within(limits)).then_some(meta)
+fn meta_of<'a>(head: &'a [u8], body_len: u64, is_prpc: bool, limits: &Limits) -> Option<&'a [u8]> {
+    let header = Header::decode(head).filter(|header| header.is_prpc == is_prpc)?;
+    let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
+    (header.frame_len().checked_sub(body_len) == Some(head.len() as u64) && header.is_within(limits)).then_some(meta)
+}
+
+/// Only large frames have padding.
+#[inline(always)]
+fn reader_of(meta: &[u8], body_len: u64) -> Reader<'_> {
+    if body_len == 0 { Reader::new(meta) } else { Reader::of_meta(meta) }
+}
+
+/// Takes the correlation id, and the length of the attachment if the frame has a body. That is an `int32`.
+#[inline(always)]
+fn take_id(reader: &mut Reader<'_>, body_len: u64) -> Option<i64> {
+    let id = reader.take_number(4)? as i64;
+    (body_len == 0 || (reader.take_number(5)? == body_len && body_len <= i32::MAX as u64)).then_some(id)
 }
 
 /// The field `response`, with the code of success.
 const SUCCEEDED: [u8; 4] = [0x12, SUCCESS.len() as u8, SUCCESS[0], SUCCESS[1]];
-
-/// The correlation id and the attachment's length, if `head` is all of a response that is plain but for that attachment.
-#[inline]
-pub(crate) fn peek_attachment(head: &[u8], limits: &Limits) -> Option<(i64, u64)> {
-    let header = Header::decode(head).filter(|header| header.is_prpc && header.is_within(limits))?;
-    let meta = head[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
-
-    let mut reader = Reader::new(Reader::of_meta(meta).rest().strip_prefix(&SUCCEEDED)?);
-    let correlation_id = reader.take_number(4)? as i64;
-    let len = reader.take_number(5)?;
-    (reader.is_empty() && header.frame_len().checked_sub(len) == Some(head.len() as u64))
-        .then_some((correlation_id, len))
-}
 
 /// A plain response.
 pub(crate) struct PlainResponse {
@@ -43,10 +44,10 @@ pub(crate) struct PlainResponse {
 
 impl PlainResponse {
     #[inline(always)]
-    pub(crate) fn decode(frame: &[u8], limits: &Limits) -> Option<Self> {
-        let meta = meta_of(frame, true, limits)?;
-        let mut reader = Reader::new(meta.strip_prefix(&SUCCEEDED)?);
-        let correlation_id = reader.take_number(4)? as i64;
+    pub(crate) fn decode(head: &[u8], body_len: u64, limits: &Limits) -> Option<Self> {
+        let meta = meta_of(head, body_len, true, limits)?;
+        let mut reader = Reader::new(reader_of(meta, body_len).rest().strip_prefix(&SUCCEEDED)?);
+        let correlation_id = take_id(&mut reader, body_len)?;
         reader.is_empty().then_some(Self { correlation_id, message_at: FRAME_HEADER_LEN + meta.len() })
     }
 }
@@ -60,7 +61,7 @@ pub(crate) struct PlainStreamFrame {
 impl PlainStreamFrame {
     #[inline(always)]
     pub(crate) fn decode(frame: &[u8], limits: &Limits) -> Option<Self> {
-        let meta = meta_of(frame, false, limits)?;
+        let meta = meta_of(frame, 0, false, limits)?;
         Some(Self { meta: StreamFrameMeta::decode(meta).ok()?, data_at: FRAME_HEADER_LEN + meta.len() })
     }
 }
@@ -131,14 +132,15 @@ impl<'a> PlainRequest<'a> {
     /// Reads a request to a known method. `strip_names` gets the request's fields, and returns those after the names, and the method.
     #[inline(always)]
     pub(crate) fn decode<M>(
-        frame: &'a [u8],
+        head: &'a [u8],
+        body_len: u64,
         limits: &Limits,
         strip_names: impl FnOnce(&'a [u8]) -> Option<(&'a [u8], M)>,
     ) -> Option<(Self, M)> {
-        let meta = meta_of(frame, true, limits)?;
-        let mut reader = Reader::new(meta);
+        let meta = meta_of(head, body_len, true, limits)?;
+        let mut reader = reader_of(meta, body_len);
         let request = reader.take_bytes(1)?;
-        let correlation_id = reader.take_number(4)? as i64;
+        let correlation_id = take_id(&mut reader, body_len)?;
         let entries = reader.rest();
         let user_fields =
             if entries.is_empty() { UserFields::default() } else { UserFields::decode_only(entries, limits)? };
@@ -150,7 +152,7 @@ impl<'a> PlainRequest<'a> {
     }
 }
 
-/// For tests and fuzzing: returns true if `frame` is a plain one.
+/// For tests and fuzzing: returns true if `frame` is a plain one, or all of one but its attachment.
 ///
 /// # Panics
 ///
@@ -162,21 +164,19 @@ pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
         return true;
     }
     let full = if let Ok(Step::Prpc(full)) = parse(frame, limits) { Some(full) } else { None };
-    if let (Some(peeked), Some(full)) = (peek_attachment(frame, limits), &full) {
-        assert_eq!(peeked, (full.meta.correlation_id, full.layout.body_len.into()));
-    }
+    let body_len = Header::decode(frame).map_or(0, |header| header.frame_len().saturating_sub(frame.len() as u64));
     let own = full.as_ref().and_then(|full| full.meta.request).map(|own| (own.service_name, own.method_name));
     if let (Some(peeked), Some((service, method))) = (peek_names(frame), own) {
         assert_eq!(peeked, [service.as_bytes(), method.as_bytes()]);
     }
-    let request = PlainRequest::decode(frame, limits, |request| {
+    let request = PlainRequest::decode(frame, body_len, limits, |request| {
         let (found, rest) = split_names(request)?;
         let mut known = [("kv.Store", "Get"), own.unwrap_or_default()].into_iter();
         let names = known.find(|names| EncodedNames::new(names.0, names.1).are(found))?;
         assert!(EncodedNames::new(names.0, names.1).strip_from(request).is_none_or(|stripped| stripped == rest));
         Some((rest, names))
     });
-    let (plain, message_at) = match (request, PlainResponse::decode(frame, limits)) {
+    let (plain, message_at) = match (request, PlainResponse::decode(frame, body_len, limits)) {
         (Some((plain, (service_name, method_name))), _) => {
             let PlainRequest { correlation_id, timeout_ms, user_fields, message_at } = plain;
             let request = Some(RequestMeta { service_name, method_name, timeout_ms, ..RequestMeta::default() });
@@ -188,6 +188,7 @@ pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
         (None, None) => return false,
     };
     let PrpcHead { layout, meta } = full.expect("a plain frame is valid");
+    let plain = RpcMeta { attachment_size: body_len as i64, ..plain };
     assert_eq!((plain, message_at, frame.len()), (meta, layout.message_at(), layout.head_len()));
     true
 }
@@ -239,8 +240,11 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(47);
         let mut recognised = 0;
         for _ in 0..50_000 {
-            let mut frame =
-                if random.u8(..3) == 0 { any_stream_frame(&mut random) } else { any_plain_frame(&mut random) };
+            let mut frame = match random.u8(..3) {
+                0 => any_stream_frame(&mut random),
+                1 => any_plain_frame(&mut random),
+                _ => enlarged(&any_plain_frame(&mut random)).to_vec(),
+            };
             assert!(check_plain(&frame, &LIMITS), "{frame:x?}");
             for _ in 0..random.u8(1..3) {
                 let at = random.usize(..frame.len());
@@ -273,8 +277,9 @@ mod tests {
             let small = if random.u8(..3) == 0 { any_stream_frame(&mut random) } else { any_plain_frame(&mut random) };
             let head = enlarged(&small);
             assert_eq!(peek_names(&head), peek_names(&small));
-            let id = PlainResponse::decode(&small, &LIMITS).map(|plain| plain.correlation_id);
-            assert_eq!(peek_attachment(&head, &LIMITS), id.map(|id| (id, 1 << 20)));
+            let id = |head, body_len| PlainResponse::decode(head, body_len, &LIMITS).map(|plain| plain.correlation_id);
+            assert_eq!(id(&head, 1 << 20), id(&small, 0));
+            assert_eq!([0, (1 << 20) - 1, (1 << 20) + 1, u64::MAX].map(|wrong| id(&head, wrong)), [None; 4]);
 
             let mut meta = head[FRAME_HEADER_LEN..].to_vec();
             assert_eq!(Reader::of_meta(&meta).rest()[0], small[FRAME_HEADER_LEN]);

@@ -5,10 +5,10 @@ use std::{cell::Cell, time::Duration};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use testkit::wait::until;
 use tokio::time::timeout;
-use ucrpc::{Bytes, Channel};
+use ucrpc::{Bytes, Channel, ChannelBuilder, raw::client::ConnectionType};
 
 use super::{
-    BLOCK, NEVER, ask, dial, request,
+    BLOCK, NEVER, ask, dial, dispatcher, request,
     server::{CONTENT, in_new_region},
 };
 use crate::{child::Peer, store::echo_client::EchoClient};
@@ -56,8 +56,14 @@ pub async fn pass_one_block() {
 /// Without pacing, the small call would wait for all blocks but the last 48. The bound allows for the blocks that end while a slow
 /// server still reads the requests.
 pub async fn pass_a_queue() {
-    let mut server = Peer::start("blocks", "serve");
-    let client = dial(Channel::builder(server.read_address())).await;
+    pass_a_queue_with(&[], |channel| channel).await;
+    pass_a_queue_with(&[("OWN_DISPATCHER", "1")], |channel| channel.on(dispatcher())).await;
+    pass_a_queue_with(&[], |channel| channel.connections(ConnectionType::Shared(1))).await;
+}
+
+async fn pass_a_queue_with(environment: &[(&str, &str)], set_up: fn(ChannelBuilder) -> ChannelBuilder) {
+    let mut server = Peer::start_with("blocks", "serve", environment);
+    let client = dial(set_up(Channel::builder(server.read_address()))).await;
     client.echo(request("renew", &BLOCK)).await.expect("a call");
 
     for attachment in [Bytes::new(), in_new_region(&CONTENT[BLOCK]).await] {

@@ -81,6 +81,9 @@ pub async fn serve() {
     if std::env::var_os("ON_DEMAND").is_some() {
         server = server.attachments_on_demand("ucrpc.example.Echo", "Echo");
     }
+    if std::env::var_os("OWN_DISPATCHER").is_some() {
+        server = server.on(super::dispatcher());
+    }
     let server = server.transport(ListenConfig::default().connection(store::connection(PATIENCE / 2)));
     let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
 

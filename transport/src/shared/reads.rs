@@ -79,14 +79,12 @@ impl CardReads {
 
     /// Returns true if the card reads nearly all of the frame where it is, so that sending it takes no copy and no registration.
     pub fn is_in_place(&self, frame: &Frame) -> bool {
-        let is_part = |piece: &[u8]| piece.len() >= part::LONG && memory::is_registered(piece);
-        let is_registered = match &frame.body {
-            Body::Bytes(bytes) => memory::is_registered(bytes),
-            Body::Buf(buf) => memory::is_registered(buf),
-            Body::Segments(pieces) => pieces.iter().all(|piece| is_part(piece)),
-            _ => false,
-        };
-        is_registered && frame.head.len() < memory::LARGE
+        lies_where(frame, memory::is_registered)
+    }
+
+    /// Returns true if the frame fits the window, and will be in place once its memory has been registered.
+    pub fn suits(&self, frame: &Frame) -> bool {
+        frame.body.len() <= self.window.longest() && lies_where(frame, memory::is_in_region)
     }
 
     pub(crate) fn incoming(&self) -> u64 {
@@ -110,4 +108,14 @@ impl CardReads {
         self.bodies_read.store(self.bodies_read.load(Relaxed) + 1, Relaxed);
         self.is_awaited.load(Relaxed) && self.is_awaited.swap(false, Relaxed)
     }
+}
+
+fn lies_where(frame: &Frame, is_good: fn(&[u8]) -> bool) -> bool {
+    let has_good_body = match &frame.body {
+        Body::Bytes(bytes) => is_good(bytes),
+        Body::Buf(buf) => is_good(buf),
+        Body::Segments(pieces) => pieces.iter().all(|piece| piece.len() >= part::LONG && is_good(piece)),
+        _ => false,
+    };
+    has_good_body && frame.head.len() < memory::LARGE
 }

@@ -14,7 +14,7 @@ use crate::call::{CallContext, Deadline, Reply, encode_error, encode_signal, enc
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
-use crate::side::{BLOCK, Path, Role, Sides, allow_passing};
+use crate::side::{BLOCK, LARGE, Path, Role, Sides, allow_passing};
 use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, Limits, MessageBuf, Meta, Segments, Signal};
@@ -172,9 +172,20 @@ impl Replies {
         }
     }
 
+    /// Notes the length of a request that has been let in. A long one lets calls pass each other, or asks for a side connection.
+    #[inline]
+    pub(super) fn note_request(&mut self, len: u64) {
+        let sides = self.streams.sides.as_ref().filter(|_| len >= BLOCK && self.is_ucrpc);
+        let Some(sides) = sides.filter(|sides| !sides.is_ordered_server()) else { return };
+        if len >= LARGE {
+            sides.note_large(len);
+        }
+        self.allow_passing();
+    }
+
     /// Lets small calls pass blocks in both directions. The connection must have [`Sides`], which over RDMA means a concurrent server.
     #[inline]
-    pub(super) fn allow_passing(&mut self) {
+    fn allow_passing(&mut self) {
         if let Some(control) = allow_passing(&self.outbox.sender) {
             self.push(control);
         }

@@ -291,7 +291,7 @@ impl Session {
         }
         let Some(head) = turn.frames.pop_head() else { return turn.frames.left() > 0 && self.read_any(turn) };
         let at = self.arrivals.of_last(turn.frames, turn.tasks.now);
-        self.on_head(head, at, turn);
+        self.on_whole(head, None, at, turn);
         true
     }
 
@@ -310,7 +310,8 @@ impl Session {
         }
         let Some((Frame { head, body }, at)) = self.next_frame(turn) else { return false };
         match body {
-            Body::Empty => self.on_head(head, at, turn),
+            Body::Empty => self.on_whole(head, None, at, turn),
+            body @ (Body::Bytes(_) | Body::Buf(_)) => self.on_whole(head, body.into_bytes(), at, turn),
             body => self.on_frame(head, body, at, turn),
         }
         true

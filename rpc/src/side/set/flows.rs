@@ -88,7 +88,7 @@ impl Sides {
 
         if is_server && state.has_flows() {
             // A single flow is no faster than the main connection.
-            let target = if target == 1 { usize::from(self.is_eager()) } else { target };
+            let target = if target == 1 { usize::from(self.is_eager) } else { target };
             state.is_wanted |= target > 1 && state.open_count() < target && !state.idleness.is_idle(now);
             state.is_wanted &= state.open_count() < target;
 

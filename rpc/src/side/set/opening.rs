@@ -1,13 +1,13 @@
 //! When side connections open and close.
 //!
 //! The server sees every large frame, so it offers the first one, and closes them when they are idle. Either end asks for more, or
-//! closes them when it runs short of descriptors.
+//! closes them when it runs short of descriptors. Over RDMA, the client keeps the first offer until one end requires it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::descriptors_used;
+use ucrpc_transport::__private::{card_reads, descriptors_used};
 use ucrpc_transport::{Connection, ConnectionInfo, Transport};
 
 use super::{Dial, Offer, Phase, Role, Sides, State, wake_waiters};
@@ -56,16 +56,37 @@ impl Sides {
             state.is_idle = false;
             self.wake_task();
         }
-        if is_server && self.is_eager() && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
+        if is_server && self.is_eager && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
             state.is_wanted = true;
             self.wake_task();
         }
     }
 
+    /// Has the client take the open offer, and all later ones.
+    pub(crate) fn require(&self) {
+        if self.is_eager && card_reads(&self.main).is_some() {
+            self.require_in(self.state.lock().get_or_insert_with(|| self.new_state()));
+        }
+    }
+
+    pub(super) fn require_in(&self, state: &mut State) {
+        let is_new = !std::mem::replace(&mut state.is_required, true);
+        if !is_new || state.offer.is_none() || card_reads(&self.main).is_none() {
+            return;
+        }
+
+        if matches!(self.role, Role::Server(_)) {
+            state.unsent.push_back(Control::More);
+        }
+        self.wake_task();
+    }
+
     pub(super) fn on_opening(&self, state: &mut State, control: Control) {
         match (control, &self.role) {
             (Control::More, Role::Server(_)) => state.want_thread(),
-            (Control::Offer { side, token, takes_calls }, Role::Client(..)) if side > state.offers => {
+            (Control::More, Role::Client(..)) => state.is_required = true,
+            (Control::Offer { side, token, takes_calls, can_wait }, Role::Client(..)) if side > state.offers => {
+                state.is_required |= !can_wait;
                 state.offers = side;
                 state.takes_calls = takes_calls;
                 state.offer = Some(Offer { side, token });
@@ -94,7 +115,8 @@ impl Sides {
             Role::Server(_) => state.is_wanted && state.offer.is_none(),
             Role::Client(..) => {
                 state.offer.is_some()
-                    && (self.is_eager() || state.flows.as_ref().is_some_and(|flows| flows.target() > 1))
+                    && state.is_required
+                    && (self.is_eager || state.flows.as_ref().is_some_and(|flows| flows.target() > 1))
             }
         };
         // A peer that reads no control messages must not cause more of them.
@@ -126,7 +148,8 @@ impl Sides {
         let token = tokens.issue(Arc::<Self>::downgrade(self))?;
         state.offers += 1;
         state.offer = Some(Offer { side: state.offers, token });
-        state.unsent.push_back(Control::Offer { side: state.offers, token, takes_calls: tokens.takes_calls });
+        let can_wait = card_reads(&self.main).is_some() && !state.is_required;
+        state.unsent.push_back(Control::Offer { side: state.offers, token, takes_calls: tokens.takes_calls, can_wait });
         Some(())
     }
 
@@ -180,7 +203,7 @@ impl Sides {
     }
 
     fn review_threads(&self, state: &mut State, now: Instant) {
-        let Some(own) = self.dispatchers() else { return };
+        let Some(own) = self.role.dispatchers() else { return };
         let busy = state.sides.iter().map(|side| side.connection.dispatcher().busy_time().unwrap_or_default());
         let usage = Usage::new(now, busy);
         let is_busy = state.usage.replace(usage).is_some_and(|earlier| usage.wants_more(&earlier, own.cores));

@@ -31,6 +31,10 @@ impl Sides {
         must_wait
     }
 
+    pub(super) fn lets_pass(&self) -> bool {
+        card_reads(&self.main).is_some_and(|reads| reads.passing().is_some())
+    }
+
     fn paced<'a>(&self, state: &'a mut State, now: Instant) -> Option<(&CardReads, &'a mut Paced)> {
         let reads = card_reads(&self.main)?;
         let pacing = Pacing::new(reads.window, now);
@@ -42,7 +46,8 @@ impl Sides {
         let source = match frame.len() {
             ..LARGE => Source::Short,
             _ if !reads.counts(frame) => return Verdict::Side,
-            _ if reads.is_in_place(frame) => Source::InPlace,
+            // Without threads that could copy it meanwhile, any frame may as well wait.
+            _ if !self.is_eager || reads.is_in_place(frame) => Source::InPlace,
             _ => Source::Copied,
         };
         paced.body = (frame.body.len(), source);

@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::__private::{Verdict, flows::poll_empty, side_traffic};
+use ucrpc_transport::__private::{Verdict, card_reads, flows::poll_empty, side_traffic};
 use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
@@ -139,9 +139,13 @@ impl Sides {
         }
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(|| self.new_state());
-        // Only an offer tells a client that its server does not rely on the order of calls.
+        if self.is_eager && !state.is_required && card_reads(&self.main).is_some_and(|reads| !reads.suits(frame)) {
+            self.require_in(state);
+        }
+
+        // Only a control message tells a client that its server does not rely on the order of calls.
         let may_reorder = matches!(self.role, Role::Server(_)) || state.takes_calls;
-        let may_reorder = may_reorder && (self.is_eager() || !state.sides.is_empty());
+        let may_reorder = self.lets_pass() || (may_reorder && (self.is_eager || !state.sides.is_empty()));
         let now = Instant::now();
         let wants_side = self.wants_side(state, frame.len(), is_alone, now);
 
@@ -162,6 +166,8 @@ impl Sides {
     pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(|| self.new_state());
+        self.require_in(state);
+
         // The offers of further flows would wait behind a stream that stays.
         let is_alone = !state.is_spread() && state.flows.as_ref().is_none_or(|flows| flows.wanted() == 1);
         let chosen = self.wants_side(state, len, is_alone, Instant::now()).then(|| state.least_loaded()).flatten();
@@ -203,6 +209,10 @@ impl Sides {
         let state = locked.get_or_insert_with(|| self.new_state());
         let is_unordered = *route == Route::Unordered;
         let verdict = if is_unordered { self.pace(state, &frame) } else { Verdict::Side };
+        if verdict == Verdict::Side {
+            self.require_in(state);
+        }
+
         loop {
             let next = match verdict {
                 Verdict::Main => Next::Main,

@@ -74,6 +74,12 @@ impl Window {
         Self { large, short: peer_lets_pass.then_some(credit - credit / 3) }
     }
 
+    /// The longest body that stays on the main connection.
+    #[inline]
+    pub fn longest(&self) -> u64 {
+        self.large / 2
+    }
+
     #[inline]
     pub fn has_room(&self, unread: Unread, source: Source) -> bool {
         match source {
@@ -120,7 +126,7 @@ impl Pacing {
 
         match source {
             Source::Short if has_stopped => Verdict::Main,
-            Source::InPlace | Source::Copied if has_stopped || len > self.window.large / 2 => Verdict::Side,
+            Source::InPlace | Source::Copied if has_stopped || len > self.window.longest() => Verdict::Side,
             Source::Short | Source::InPlace => self.take_room(len, source, progress),
             Source::Copied if len > COPIED_WINDOW || self.diversion.is_some_and(|(until, _)| now < until) => {
                 Verdict::Side

@@ -23,11 +23,9 @@ use crate::server::traced::Input;
 use crate::server::unpack;
 use crate::shard::LocalArc;
 use crate::side::{LARGE, LARGE_IN_STREAM, is_control};
-use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
+use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_attached, split_payload};
 use crate::wire::outage::OutageFrame;
-use crate::wire::{
-    Incoming, Layout, MESSAGE_AS_BODY, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError,
-};
+use crate::wire::{Incoming, Layout, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError};
 use crate::{Code, Status};
 
 /// A request that is ready for admission.
@@ -47,28 +45,45 @@ impl<'a> Request<'a> {
 }
 
 impl Session {
-    /// Handles a frame without a body. A client whose method is known has passed the gate.
+    /// Handles a frame whose `body` has arrived, if it has one. A client whose method is known has passed the gate.
     #[inline(always)]
-    pub(super) fn on_head(&mut self, mut head: Bytes, at: Instant, turn: &mut Turn<'_>) {
+    pub(super) fn on_whole(&mut self, mut head: Bytes, body: Option<Bytes>, at: Instant, turn: &mut Turn<'_>) {
         let server = &*self.server;
         let is_small = (head.len() as u64) < LARGE && head.len() <= server.max_message;
         if !is_small || server.life.phase() != ServerPhase::Running {
-            return self.on_frame(head, Body::Empty, at, turn);
+            return self.on_frame(head, body.map_or(Body::Empty, Body::Bytes), at, turn);
         }
+
+        let body_len = body.as_ref().map_or(0, |body| body.len() as u64);
         let known = PlainRequest::decode(
             &head,
+            body_len,
             &server.limits,
             #[inline(always)]
             |request| self.methods.strip_known(request),
         );
         let Some((plain, found)) = known else {
-            return self.on_other_head(head, at, turn);
+            return match body {
+                Some(body) => self.on_frame(head, body.into(), at, turn),
+                None => self.on_other_head(head, at, turn),
+            };
         };
+
         let deadline = Deadline::from_wire(plain.timeout_ms, at);
         let to = ReplyTo { correlation_id: plain.correlation_id, stream: None, deadline };
-        let context = CallContext::plain(&found.binding, plain.user_fields, deadline);
-        head.advance(plain.message_at);
-        let mut request = Request::new(&found.method, context, head, at);
+        let mut context = CallContext::plain(&found.binding, plain.user_fields, deadline);
+        let message_at = plain.message_at;
+        let message = if let Some(body) = body {
+            turn.tasks.replies.note_request(head.len() as u64 + body_len);
+            let (message, attachment) = split_attached(head, message_at, body);
+            attach(&mut context, Attachment::Here(attachment), server, &found.method);
+            message
+        } else {
+            head.advance(message_at);
+            head
+        };
+
+        let mut request = Request::new(&found.method, context, message, at);
         if let Some(parked) = turn.start(&mut self.arrivals, &self.server, &mut request, to) {
             self.parked = Some(parked);
         }
@@ -113,12 +128,10 @@ impl Session {
             return self.stop_at_gate(&meta, Frame::new(head.clone(), body), at, replies);
         }
         // Only now, because no call may pass the one with the credentials.
-        let sides = (layout.frame_len() >= MESSAGE_AS_BODY as u64).then(|| self.sides(replies)).flatten();
-        if let Some(sides) = sides.filter(|sides| !sides.is_ordered_server()) {
-            if layout.frame_len() >= LARGE {
-                sides.note_large(layout.frame_len());
-            }
-            replies.allow_passing();
+        replies.note_request(layout.frame_len());
+        if matches!(body, Body::Pending(_)) {
+            // Bodies that stay at the client may fill the main connection's window for any time.
+            self.sides(replies).inspect(|sides| sides.require());
         }
         if meta.stream_settings.is_some() && self.outage.is_none() {
             self.offer_to_wait(replies);
@@ -347,6 +360,7 @@ fn split(head: &Bytes, body: Body, layout: Layout) -> (Bytes, Attachment) {
     }
 }
 
+#[inline(always)]
 fn attach(context: &mut CallContext, attachment: Attachment, server: &ServerInner, method: &Method) {
     context.set_request_attachment(if server.is_on_demand(method.called) {
         attachment.on_demand()
