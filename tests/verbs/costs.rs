@@ -35,7 +35,7 @@ enum Shape {
     Heap,
     /// An attachment in a `MemoryRegion`.
     Region,
-    /// An attachment that is a list of pages of 64 KiB in a region.
+    /// An attachment that is a list of pages in a region. They have 64 KiB, or less if that would make fewer than three.
     Pages,
     /// A field of the message.
     Field,
@@ -79,6 +79,7 @@ const TABLE: &[Row] = &[
     Row { shape: Region,   len: 16 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: MIB / 4,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+    Row { shape: Pages,    len: 12 * KIB, trips: 2..=2,   sends: 3,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 },
     Row { shape: Pages,    len: 8 * MIB,  trips: 12..=16, sends: 257, reads: 128..=256, copies: 0..=0, registrations: 0, fetches: 128 },
     Row { shape: Field,    len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 3..=4, registrations: 0, fetches: 0 },
     Row { shape: Field,    len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=4,     copies: 1..=1, registrations: 0, fetches: 1 },
@@ -118,7 +119,8 @@ async fn call(client: &EchoClient, shape: Shape, payload: &Bytes) {
     let call = match shape {
         Heap | Region => client.echo(request("")).attachment(payload.clone()),
         Pages => {
-            let pages: Vec<_> = payload.chunks(64 * KIB).map(|page| payload.slice_ref(page)).collect();
+            let pages: Vec<_> =
+                payload.chunks((payload.len() / 3).min(64 * KIB)).map(|page| payload.slice_ref(page)).collect();
             client.echo(request("")).attachment(pages)
         }
         Field => client.echo(request(payload.clone())),

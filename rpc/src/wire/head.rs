@@ -81,6 +81,7 @@ impl Head {
     }
 
     /// Builds the transport's frame.
+    #[inline]
     pub(crate) fn into_frame(mut self, attachment: Segments) -> Frame {
         if !attachment.is_empty() || (self.rest.is_none() && self.bytes.len() - self.message_at < MESSAGE_AS_BODY) {
             return Frame::new(self.bytes, attachment.into_body());

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, mem};
 
-use super::resources::Resources;
+use super::resources::{Resources, move_to_front};
 use crate::{Error, ErrorKind, Result, direct::MAX_UNCONFIRMED};
 
 /// A ConnectX runs so many reads of a queue pair at once. A further one holds up all sends behind it.
@@ -202,7 +202,10 @@ impl<R: Resources> Inbound<R> {
     #[inline]
     pub fn finish(&mut self, id: TransferId) -> Option<(u32, Option<R::Purpose>, Stage<R>)> {
         let at = self.index(id)?;
-        let record = if at == 0 { self.records.pop_front() } else { self.records.remove(at) }?;
+        if at > 0 {
+            move_to_front(&mut self.records, at);
+        }
+        let record = self.records.pop_front()?;
 
         self.started -= usize::from(at < self.started);
         self.bodies -= u32::from(record.purpose.is_some());

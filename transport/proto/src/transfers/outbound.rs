@@ -2,7 +2,7 @@
 
 use std::{cell::RefCell, collections::VecDeque, mem, rc::Rc};
 
-use super::resources::Resources;
+use super::resources::{Resources, move_to_front};
 use crate::{
     Error, ErrorKind, Result,
     direct::{LENGTHS, MAX_UNCONFIRMED},
@@ -177,11 +177,15 @@ impl<R: Resources> Outbound<R> {
     }
 
     /// Ends the record that has waited for this event, if there is one. This is the only way in which an announced body leaves.
-    #[inline]
+    #[inline(always)]
     pub fn release(&mut self, end: End) -> Option<Kept<R>> {
         // Most reads end in their order.
-        let at = self.records.iter().position(|record| record.end == end)?;
-        let record = if at == 0 { self.records.pop_front() } else { self.records.remove(at) }?;
+        if self.records.front()?.end != end {
+            let at = self.records.iter().position(|record| record.end == end)?;
+            move_to_front(&mut self.records, at);
+        }
+
+        let record = self.records.pop_front()?;
         self.bytes -= record.len;
         Some(record.kept)
     }

@@ -1,5 +1,7 @@
 //! What the transport keeps in the records. The state machine never looks inside.
 
+use std::collections::VecDeque;
+
 pub trait Resources {
     /// Memory that the peer reads directly.
     type Exposed;
@@ -14,4 +16,12 @@ pub trait Resources {
     type Registration;
     /// The memory of a body that arrives in parts.
     type Assembly;
+}
+
+/// Records are large. If all of them leave from the front, the compiler copies them less often.
+#[inline(never)]
+pub(super) fn move_to_front<T>(records: &mut VecDeque<T>, at: usize) {
+    if let Some(record) = records.remove(at) {
+        records.push_front(record);
+    }
 }

@@ -218,7 +218,11 @@ impl UcxLink {
         let bytes = |body: Body| body.into_bytes().unwrap_or_default();
         match of.content {
             Content::Body(head) => {
-                deliver(core, seq, Frame::new(head, Some(result?).filter(|body| !body.is_empty()).unwrap_or_default()))
+                let mut frame = Frame { head, body: result? };
+                if frame.body.is_empty() {
+                    frame.body = Body::Empty;
+                }
+                deliver(core, seq, frame)
             }
             Content::Postponed(reply) => {
                 core.proto.on_fetched();
