@@ -44,10 +44,10 @@ fn main() {
     };
     let mut rows = programs.rows();
     rows.retain(|row| options.selects(&row.case.name));
-    let has_echo = !rows.is_empty();
+    let needs_all_peers = rows.iter().any(|row| !row.case.name.starts_with("waiting:"));
     rows.extend(traffic::rows(&programs, &options));
     assert!(!rows.is_empty(), "no row has such a name");
-    build(&peers, if has_echo { &[] } else { &["--no-default-features"] });
+    build(&peers, if needs_all_peers { &[] } else { &["--no-default-features"] });
     let mut sides = rows.iter().flat_map(|row| &row.case.sides);
     if tool.is_none() && sides.any(|side| matches!(side.run.program, Program::Perf(..))) {
         build(root, &["-p", "ucrpc-cli", "--no-default-features"]);
