@@ -52,6 +52,8 @@ impl Channel {
     /// Waits until a connection is open that uses the fastest transport of both sides, within the channel's timeout. If RDMA
     /// does not work or its server is too busy, that is TCP for now. The channel moves later, and keeps the order of its calls.
     ///
+    /// A channel with several connections may open the others later, and their first calls may take TCP.
+    ///
     /// # Errors
     ///
     /// The reason why none could be opened. If either side does not answer in time, that is `ERPCTIMEDOUT`, although calls may
