@@ -8,7 +8,7 @@
 //!   these, and so are the other libraries and the command line tool.
 //! - `UCRPC_OUTSIDE_GIT` takes the libraries and the tool from the last commit, through a `file://` URL.
 //!
-//! `cargo xtask test msrv packages` sets these variables.
+//! `cargo xtask test msrv` sets these variables.
 
 use std::{
     fs,

@@ -47,3 +47,11 @@ pub(crate) const TIERS: &[(Tier, &[Step])] = &[
 pub(crate) fn all() -> impl Iterator<Item = &'static Step> {
     TIERS.iter().flat_map(|(_, steps)| *steps)
 }
+
+/// Other names on the command line, each with the step that has its checks.
+pub(crate) const ALIASES: &[(&str, &str)] = &[("packages", "msrv"), ("bindgen", "link"), ("valgrind", "san-ucx")];
+
+/// The name of the step that `name` stands for.
+pub(crate) fn resolve(name: &str) -> &str {
+    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, step)| step)
+}

@@ -42,8 +42,12 @@ pub(crate) struct Args {
     #[arg(long)]
     no_install: bool,
     /// The steps to run instead of a tier, in their long form; with --ci, in the form that CI runs
-    #[arg(value_name = "STEP", value_parser = steps::all().map(|step| step.name).collect::<Vec<_>>())]
+    #[arg(value_name = "STEP", value_parser = names())]
     steps: Vec<String>,
+}
+
+fn names() -> Vec<&'static str> {
+    steps::all().map(|step| step.name).chain(steps::ALIASES.iter().map(|(alias, _)| *alias)).collect()
 }
 
 fn after_help() -> String {
@@ -52,8 +56,11 @@ fn after_help() -> String {
         format!("{}:\n{rows}", tier.title())
     };
     let tiers = steps::TIERS.iter().map(tier).collect::<Vec<_>>().join("\n");
+    let aliases: String =
+        steps::ALIASES.iter().map(|(alias, step)| format!("  {alias:<13} the long form of {step}\n")).collect();
     format!(
-        "{tiers}\n--ci also runs the short form of one of these steps: {}.\nThe commit chooses it, unless {} names a step or `none`.",
+        "{tiers}\nOther names:\n{aliases}\n\
+         --ci also runs the short form of one of these steps: {}.\nThe commit chooses it, unless {} names a step or `none`.",
         slot::MEMBERS.join(", "),
         slot::VARIABLE
     )
@@ -62,7 +69,8 @@ fn after_help() -> String {
 impl Args {
     fn chosen(&self) -> Vec<&'static Step> {
         if self.rdma || !self.steps.is_empty() {
-            let is_named = |name| self.steps.iter().any(|named| named == name) || (self.rdma && name == "rdma");
+            let is_named =
+                |name| self.steps.iter().any(|named| steps::resolve(named) == name) || (self.rdma && name == "rdma");
             return steps::all().filter(|step| is_named(step.name)).collect();
         }
         let is_chosen = |tier| match tier {
@@ -79,8 +87,10 @@ impl Args {
         self.steps.is_empty() && !(self.quick || self.ci || self.all || self.rdma)
     }
 
-    fn is_long(&self) -> bool {
-        self.all || self.rdma || !(self.steps.is_empty() || self.ci)
+    fn is_long(&self, step: &Step) -> bool {
+        // The short form may lack the checks that an alias stands for.
+        let has_alias = self.steps.iter().any(|named| named != step.name && steps::resolve(named) == step.name);
+        has_alias || self.all || self.rdma || !(self.steps.is_empty() || self.ci)
     }
 
     /// Returns true if the exit code may be 0 although this step could not run.
@@ -123,7 +133,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
         steps.extend(slot::step()?);
     }
     if !args.no_install {
-        install(&steps.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>());
+        install(&steps.iter().flat_map(|step| step.needs(args.is_long(step))).copied().collect::<Vec<_>>());
     }
     // Tests mostly wait. In the tiers that take long, what only compiles uses that time.
     let overlaps = (args.ci || args.all) && args.steps.is_empty();
@@ -134,7 +144,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     let (sender, built) = mpsc::channel();
     let done: Vec<Done> = std::thread::scope(|scope| {
         for (steps, sender) in [(lints, sender.clone()), (with_tests, sender)] {
-            scope.spawn(move || steps.into_iter().try_for_each(|step| sender.send(in_background(step))));
+            scope.spawn(move || steps.into_iter().try_for_each(|step| sender.send(in_background(step, args))));
         }
         let first = first.into_iter().map(|step| in_foreground(step, None, args));
         first.chain(built.iter().map(|built| in_foreground(built.step, Some(built), args))).collect()
@@ -145,16 +155,17 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     Ok(ExitCode::from(if failed { 1 } else { 2 * u8::from(incomplete) }))
 }
 
-fn check_needs(step: &Step) -> Result<(), Fault> {
-    let remedies: Vec<String> = step.needs.iter().filter(|need| !need.is_met()).map(Need::remedy).collect();
+fn check_needs(step: &Step, args: &Args) -> Result<(), Fault> {
+    let remedies: Vec<String> =
+        step.needs(args.is_long(step)).filter(|need| !need.is_met()).map(Need::remedy).collect();
     if remedies.is_empty() { Ok(()) } else { Err(Fault::NotRun(remedies.join("; "))) }
 }
 
-fn in_background(step: &'static Step) -> Built {
+fn in_background(step: &'static Step, args: &Args) -> Built {
     let (started, mut output) = (Instant::now(), String::new());
     let mut cpu = Duration::ZERO;
     let result =
-        check_needs(step).and_then(|()| run::timed_lines(step.builds, Mode::Background(&mut output), &mut cpu));
+        check_needs(step, args).and_then(|()| run::timed_lines(step.builds, Mode::Background(&mut output), &mut cpu));
     if let Err(Fault::Failed(why)) = &result {
         println!("\n== {} has failed in the background, and its output follows the tests: {why}", step.name);
     }
@@ -171,9 +182,9 @@ fn in_foreground(step: &'static Step, built: Option<Built>, args: &Args) -> Done
             print!("{}", built.output);
             built.result
         }
-        None => check_needs(step).and_then(|()| run::timed_lines(step.builds, Mode::Foreground, &mut cpu)),
+        None => check_needs(step, args).and_then(|()| run::timed_lines(step.builds, Mode::Foreground, &mut cpu)),
     };
-    let commands = step.commands(args.is_long());
+    let commands = step.commands(args.is_long(step));
     let lines: Vec<&str> = commands.iter().map(String::as_str).collect();
     let result = result.and_then(|()| run::timed_lines(&lines, Mode::Foreground, &mut cpu));
     Done { step, result, background, took: started.elapsed(), cpu }
@@ -204,7 +215,7 @@ fn row(done: &Done) -> Vec<String> {
 mod tests {
     use clap::Parser;
 
-    use super::Args;
+    use super::{Args, steps};
 
     #[derive(Parser)]
     struct Cli {
@@ -229,7 +240,14 @@ mod tests {
         let names = "fmt clippy docs api wheels test users no-ucx rdma instructions link msrv packages aarch64 bindgen \
                      tunnel http grpc cluster interop released stress hostile loom valgrind san san-ucx miri fuzz deny";
         for name in names.split_whitespace() {
-            assert_eq!(chosen(name), [name]);
+            assert_eq!(chosen(name), [steps::resolve(name)]);
         }
+    }
+
+    #[test]
+    fn an_alias_runs_the_long_form_even_with_ci() {
+        let Cli { args } = Cli::parse_from(["test", "--ci", "bindgen", "msrv"]);
+        let forms: Vec<_> = args.chosen().iter().map(|step| (step.name, args.is_long(step))).collect();
+        assert_eq!(forms, [("link", true), ("msrv", false)]);
     }
 }

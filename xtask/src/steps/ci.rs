@@ -6,8 +6,8 @@ use super::{
 };
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
-    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, RCLONE, REDIS, ROOT, SHELLCHECK,
-    TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
+    LIBCLANG, MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, RCLONE, REDIS, ROOT,
+    SHELLCHECK, TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -231,9 +231,11 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "link",
-        about: "ucx_sys with libucp linked at build time",
+        about: "ucx_sys with libucp linked at build time; in the long form, the committed bindings match the installed headers",
         needs: &[UCX, UCX_HEADERS],
+        long_needs: &[LIBCLANG],
         builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features link"],
+        long_adds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features bindgen"],
         ..STEP
     },
     Step {
@@ -279,6 +281,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
+        ..STEP
     },
     Step {
         name: "loom",
@@ -293,14 +296,16 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "msrv",
-        about: "the oldest supported Rust compiles the libraries and the tool; the long form builds their packages as a \
-                registry would have them, and runs the tool and the README's program",
+        about: "the oldest supported Rust compiles the libraries and the tool; the long form runs the tool and the README's \
+                program, which that Rust builds from the packages, and this one from a git URL",
         needs: &[OLD_RUST],
+        long_needs: &[HISTORY],
         builds: &["sh xtask/scripts/msrv.sh"],
         long_adds: &[
             "sh xtask/scripts/package.sh",
             "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
              cargo test --workspace --test outside",
+            "UCRPC_OUTSIDE_GIT=1 cargo test --workspace --test outside",
         ],
         ..STEP
     },

@@ -3,8 +3,8 @@
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
-    LAUNCHERS, LIBCLANG, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES,
-    REDIS, ROOT, RUNSC, UCX, UCX_HEADERS, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
+    LAUNCHERS, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT,
+    RUNSC, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -90,28 +90,10 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "packages",
-        about: "this Rust builds and runs the tool and the README's program from the packages, and from a git URL",
-        needs: &[HISTORY],
-        lines: &[
-            "sh xtask/scripts/package.sh",
-            "UCRPC_OUTSIDE_PACKAGES=target/package cargo test --workspace --test outside",
-            "UCRPC_OUTSIDE_GIT=1 cargo test --workspace --test outside",
-        ],
-        ..STEP
-    },
-    Step {
         name: "tonic",
         about: "ucrpc-tonic builds with each of tonic's features, with the oldest tonic, and with the oldest Rust",
         needs: &[OLD_RUST, VENV],
         builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/tonic-features.sh"],
-        ..STEP
-    },
-    Step {
-        name: "bindgen",
-        about: "the committed bindings match the installed headers",
-        needs: &[UCX, UCX_HEADERS, LIBCLANG],
-        builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features bindgen"],
         ..STEP
     },
     Step {
@@ -273,14 +255,6 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "valgrind",
-        about: "the UCX backend and UCX itself under valgrind",
-        needs: &[UCX, VALGRIND],
-        lines: &["sh xtask/scripts/valgrind.sh cargo test -p ucrpc-transport --lib -- \
-                  --skip=latency --skip=cycles --skip=come_and_go --test-threads=1 ucx::tests::"],
-        ..STEP
-    },
-    Step {
         name: "san",
         about: "the queues and the rings of shared memory under AddressSanitizer and ThreadSanitizer",
         lines: &[
@@ -291,9 +265,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "san-ucx",
-        about: "the contract over UCX under AddressSanitizer",
+        about: "the UCX backend's unit tests and the contract over UCX under AddressSanitizer",
         needs: &[UCX],
         lines: &[
+            "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- ucx::tests::",
             "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract",
         ],
         ..STEP

@@ -11,6 +11,8 @@ pub(crate) struct Step {
     pub(crate) about: &'static str,
     /// It cannot run without these.
     pub(crate) needs: &'static [Need],
+    /// Its long form also needs these.
+    pub(crate) long_needs: &'static [Need],
     /// Commands that may run in the background, next to the tests of other steps. They must have no timeouts, and must not
     /// build in `target/debug`, whose lock the tests need.
     pub(crate) builds: &'static [&'static str],
@@ -38,10 +40,23 @@ pub(crate) enum Long {
 pub(super) const FULL_COUNTS: Long = Long::Sets("UCRPC_LONG");
 
 /// The defaults of a row.
-pub(super) const STEP: Step =
-    Step { name: "", about: "", needs: &[], builds: &[], lines: &[], long: Long::Same, long_adds: &[] };
+pub(super) const STEP: Step = Step {
+    name: "",
+    about: "",
+    needs: &[],
+    long_needs: &[],
+    builds: &[],
+    lines: &[],
+    long: Long::Same,
+    long_adds: &[],
+};
 
 impl Step {
+    /// What the long or the short form needs.
+    pub(crate) fn needs(&self, is_long: bool) -> impl Iterator<Item = &'static Need> {
+        self.needs.iter().chain(if is_long { self.long_needs } else { &[] })
+    }
+
     /// The commands that follow the builds, in the long or in the short form.
     pub(crate) fn commands(&self, is_long: bool) -> Vec<String> {
         let (lines, prefix) = match (self.long, is_long) {
