@@ -203,6 +203,8 @@ static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
     let target = root().join(format!("target/outside/{}{}", source.name(), if rust.is_some() { "-other" } else { "" }));
     let run = |line: &str| {
         let mut cargo = Command::new(rust.as_ref().map_or_else(|| env!("CARGO").into(), |rust| rust.join("cargo")));
+        // In CI, that is clippy, which belongs to one version of Rust.
+        cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
         if let Some(rust) = &rust {
             cargo.env("RUSTC", rust.join("rustc")).env("RUSTDOC", rust.join("rustdoc"));
         }

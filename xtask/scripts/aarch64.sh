@@ -20,6 +20,8 @@ if [ ! -e "$root/unpacked" ]; then
     touch "$root/unpacked"
 fi
 
+# In CI, that is the clippy of another compiler.
+unset RUSTC_WORKSPACE_WRAPPER
 export RUSTC=$rust/rustc CARGO_TARGET_DIR=$PWD/target/msrv CARGO_BUILD_TARGET=aarch64-unknown-linux-gnu
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$PWD/target/tools/rust-aarch64

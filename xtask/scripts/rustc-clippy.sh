@@ -1,6 +1,6 @@
 #!/bin/sh
-# As RUSTC_WORKSPACE_WRAPPER, it lints a workspace's own crates while they are built. Clippy generates slower code than rustc, and
-# belongs to one version of Rust, so the step `instructions` and the long form of `msrv` fail with it.
+# As RUSTC_WORKSPACE_WRAPPER, it lints a workspace's own crates while they are built. Clippy generates slower code than rustc, so
+# the step `instructions` fails with it.
 
 # Optimising the transport's library takes a minute, and saves up to a fifth of the suites' CPU time. A profile in Cargo.toml would
 # also optimise its unit tests, and would slow down each rebuild of a developer.

@@ -34,4 +34,6 @@ pin 0.14.0
 cargo check --quiet --manifest-path "$user/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}"
 # The last one for Rust 1.85.
 pin 0.14.5
+# In CI, that is the clippy of another compiler.
+unset RUSTC_WORKSPACE_WRAPPER
 RUSTC=$PWD/target/tools/rust/bin/rustc target/tools/rust/bin/cargo check --quiet --manifest-path "$user/Cargo.toml" --target-dir target/msrv
