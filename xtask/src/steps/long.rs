@@ -127,10 +127,13 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "failovers",
-        about: "in 200 seeded failovers through etcd, no two servers admit calls at the same time",
+        about: "in 200 seeded failovers through etcd, no two servers admit calls at the same time; the short form has a quarter",
         needs: &[ETCD],
-        lines: &["seq 4 | xargs -I{} env UCRPC_SEED={} UCRPC_LONG=1 \
-                  cargo test --workspace --test rpc -- --ignored cluster/tcp/real_election_never"],
+        lines: &[
+            "UCRPC_SEED=1 UCRPC_LONG=1 cargo test --workspace --test rpc -- --ignored cluster/tcp/real_election_never",
+        ],
+        long_adds: &["seq 2 4 | xargs -I{} env UCRPC_SEED={} UCRPC_LONG=1 \
+                      cargo test --workspace --test rpc -- --ignored cluster/tcp/real_election_never"],
         ..STEP
     },
     Step {
@@ -140,10 +143,11 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "cargo test --workspace --test fabric --no-run",
             "bash xtask/scripts/fabric.sh target/debug/ucrpc",
-            "bash xtask/scripts/fabric-rdma.sh target/debug/ucrpc",
+            "bash xtask/scripts/fabric-rdma.sh target/debug/ucrpc ${UCRPC_RDMA_SHORT:+faulty sound}",
             "python3 -m venv target/kubernetes && target/kubernetes/bin/pip install --quiet kubernetes-validate",
             "target/kubernetes/bin/kubernetes-validate --strict docs/fabric.yaml",
         ],
+        long: Long::Unsets("UCRPC_RDMA_SHORT"),
         ..STEP
     },
     Step {
@@ -166,9 +170,12 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft-troubles",
-        about: "ucblk meets two troubles and an operator's command at a time, with 200 seeds",
+        about: "ucblk meets two troubles and an operator's command at a time, with 200 seeds; in the short form, with 9",
         needs: &[UCX, ROOT, DISK_TOOLS],
-        lines: &["cd raft && UCBLK_TROUBLES=200 cargo test --test cluster -- --ignored --test-threads=3 troubles/"],
+        lines: &["cd raft && UCBLK_TROUBLES=9 cargo test --test cluster -- --ignored --test-threads=3 troubles/"],
+        long: Long::Runs(&[
+            "cd raft && UCBLK_TROUBLES=200 cargo test --test cluster -- --ignored --test-threads=3 troubles/",
+        ]),
         ..STEP
     },
     Step {
@@ -245,13 +252,18 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "hostile",
-        about: "100,000 changed handshakes, 50,000 short clients over each transport, and 100,000 calls that time out",
+        about: "100,000 changed handshakes, 50,000 short clients over each transport, and 100,000 calls that time out; the short \
+                form has 10,000 handshakes and 1,000 clients",
         needs: &[UCX],
         lines: &[
+            "UCRPC_CONVERSATIONS=10000 cargo test --workspace --test two_process -- hostile/mutations",
+            "UCRPC_CLIENTS=1000 cargo test --workspace --test two_process -- crowd/",
+        ],
+        long: Long::Runs(&[
             "UCRPC_CONVERSATIONS=100000 cargo test --release -p ucrpc --test two_process -- hostile/mutations",
             "UCRPC_CLIENTS=50000 cargo test --release -p ucrpc --test two_process -- crowd/",
             "cargo test --release -p ucrpc --test hostile -- deadlines::",
-        ],
+        ]),
         ..STEP
     },
     Step {
