@@ -1,13 +1,11 @@
 #!/bin/sh
-# tsan.sh COMMAND...: runs a `cargo test` under ThreadSanitizer. The standard library is not instrumented, so the sanitizer
-# cannot see its mutexes, and reports the test harness. Therefore only a report that names a file of the queues is a failure.
+# tsan.sh COMMAND...: runs a `cargo test` under ThreadSanitizer, and any report is a failure. It builds the standard library too,
+# because the sanitizer would otherwise miss its locks and report races that do not exist.
 set -eu
-reports=$(mktemp -d)
-trap 'rm -rf "$reports"' EXIT
+PATH=$PWD/target/tools/rust-sources/bin:$PATH
+# The wrapper of .ci/run belongs to another version of Rust.
+unset RUSTC_WORKSPACE_WRAPPER
 host=$(rustc -vV | sed -n 's/^host: //p')
-RUSTC_BOOTSTRAP=1 RUSTFLAGS='-Zsanitizer=thread -Cunsafe-allow-abi-mismatch=sanitizer' CARGO_TARGET_DIR=target/tsan \
-    CARGO_BUILD_TARGET=$host TSAN_OPTIONS="exitcode=0 log_path=$reports/tsan" "$@"
-find "$reports" -type f -exec cat {} + | awk '
-    BEGIN { RS = "==================\n" }
-    /WARNING: ThreadSanitizer/ && /src\/queue\/(list|mpsc|ring|wake)\.rs/ { print; found = 1 }
-    END { exit found }'
+export RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=thread CARGO_UNSTABLE_BUILD_STD=std CARGO_PROFILE_DEV_DEBUG=line-tables-only
+export CARGO_TARGET_DIR=target/tsan CARGO_BUILD_TARGET="$host" TSAN_OPTIONS=halt_on_error=1
+exec "$@"

@@ -156,6 +156,11 @@ pub(crate) const FOREIGN_RUST: Need = conda(
      rust-std-x86_64-pc-windows-msvc=1.94.0",
     || works("target/tools/rust-foreign/bin/rustc --version"),
 );
+/// A compiler that can build its standard library for ThreadSanitizer.
+pub(crate) const RUST_WITH_SOURCES: Need =
+    conda("rust-sources", "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-src=1.94.0", || {
+        tools().join("rust-sources/lib/rustlib/src").is_dir()
+    });
 /// A C compiler and linker for macOS that needs no SDK.
 pub(crate) const ZIG: Need = conda("zig", "zig=0.13", || works("target/tools/zig/bin/zig version"));
 /// gVisor.

@@ -32,6 +32,11 @@ fn number(name: &str, usual: u32) -> u32 {
     std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
 }
 
+/// Returns true under `xtask/scripts/asan.sh`. The sanitizer keeps freed memory resident, and looks for leaks itself.
+fn is_sanitized() -> bool {
+    std::env::var_os("UCRPC_SANITIZED").is_some()
+}
+
 /// Two dispatchers have 200 open connections, or a thousand in a long run, and use all of them. After that, nothing is left.
 fn many_at_once(bed: &Bed) {
     raise_descriptor_limit();
@@ -82,7 +87,7 @@ fn many_at_once(bed: &Bed) {
     // Over RC, a dispatcher starts another worker when all shares of one are taken.
     let new_workers = MemoryStats::now().ucx_worker_bytes.saturating_sub(workers_before);
     let each = most.rss.saturating_sub(before.rss + new_workers) / u64::from(count);
-    assert!(each < 1 << 20, "{each} bytes of memory for each connection");
+    assert!(each < 1 << 20 || is_sanitized(), "{each} bytes of memory for each connection");
     for (client, _) in &pairs {
         let closing = client.sender();
         drop(thread::spawn(move || block_on(closing.close())).join().unwrap());
@@ -166,7 +171,7 @@ fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listen
     // An unknown device may keep all its queue pairs, as Soft-RoCE does.
     let kept = if hosts_lane().is_some() { 2 * u64::from(count) } else { pairs };
     let allowed = (8 << 20) + u64::from(count) * RSS_PER_CYCLE + kept * RSS_PER_QUEUE_PAIR;
-    assert!(grown <= allowed, "{grown} bytes of memory more after {count} cycles, {allowed} allowed");
+    assert!(grown <= allowed || is_sanitized(), "{grown} bytes of memory more after {count} cycles, {allowed} allowed");
     eprintln!("{}: {count} cycles, {grown} bytes more, {pairs} queue pairs", bed.backend.name);
     drop(listener);
     queue_pairs_go(bed);

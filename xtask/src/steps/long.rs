@@ -4,7 +4,7 @@ use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
     LAUNCHERS, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT,
-    RUNSC, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
+    RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -268,18 +268,37 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "san",
-        about: "the queues and the rings of shared memory under AddressSanitizer and ThreadSanitizer",
+        about: "the queues and the rings of shared memory under AddressSanitizer, and the queues under ThreadSanitizer",
+        needs: &[RUST_WITH_SOURCES],
         lines: &[
-            "sh xtask/scripts/asan.sh cargo test --workspace --lib -- queue:: spare:: shm::",
+            // The sanitizer's allocator cannot work without new mappings.
+            "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- queue:: spare:: shm:: \
+             --skip=without_descriptors_or_mappings",
             "sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::",
         ],
         ..STEP
     },
     Step {
         name: "san-ucx",
-        about: "the UCX backend's unit tests and the contract over UCX under AddressSanitizer",
-        needs: &[UCX],
+        about: "AddressSanitizer on the simulated card: the contract, late transfers and blocks; the long form adds the card's other \
+                cases, the UCX backend's unit tests, and the contract without RDMA",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
+            // The sanitizer occupies the fixed addresses of these two cases, and replaces the `munmap` that they inspect.
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
+             prlimit --memlock=1073741824 sh xtask/scripts/asan.sh cargo test --workspace --test contract -- \
+             --skip=unmapped_by_a_system_call --skip=take_the_memory_hooks",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card \
+             sh xtask/scripts/asan.sh cargo test --workspace --test verbs -- late/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card \
+             sh xtask/scripts/asan.sh cargo test --workspace --test verbs -- blocks",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             sh xtask/scripts/asan.sh cargo test --workspace --test verbs -- late/",
+        ],
+        long_adds: &[
+            // The sanitizer causes page faults of its own, `keys/` leaks its regions on purpose, and `costs/` only counts.
+            "cargo xtask card sh xtask/scripts/asan.sh cargo test --workspace --test verbs -- \
+             --skip=no_dispatcher_faults --skip=keys/ --skip=costs/",
             "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- ucx::tests::",
             "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract",
         ],
