@@ -132,7 +132,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         file: "raft/ucblk/src/store/folder.rs",
         from: ".write(true))?;\n        handle.reload()",
         to: ".write(true))?; handle.sync()",
-        test: ucblk!("pools/a_transfer_into_a_full_pool_is_repeated/true"),
+        test: ucblk!("pools/a_log_is_written_again_where_only_the_cache_has_it"),
     },
     Mutation {
         name: "cached-log",
