@@ -7,6 +7,7 @@ use crate::{shell::command, workspace::root};
 /// at most five minutes on two idle cores.
 #[rustfmt::skip]
 pub(crate) const MEMBERS: &[&str] = &[
+    "features",
     "soak",
     "stress",
 ];
