@@ -51,6 +51,8 @@ slow=(driver:: ucx::tests ::models:: two_connections_lose wait:: _under_load shm
     records_with_almost_no_data with_a_closed_window)
 # The emulator needs mappings of its own, and these take all.
 slow+=(with_the_last_mappings cannot_be_unmapped)
+# It passes on only the first four bytes of TCP_INFO.
+slow+=(only_a_count_that_the_kernel_has_filled)
 emulate ucrpc_proto "${slow[@]/#/--skip=}"
 emulate ucrpc_transport "${slow[@]/#/--skip=}"
 
