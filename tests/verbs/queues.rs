@@ -28,6 +28,10 @@ const USUAL: &str = "no_sender_waits_for_a_busy_client_with_default_settings";
 const SHORT: &str = "even_three_senders_wait_for_a_busy_client_with_short_queues_and_lose_nothing";
 const LENGTHS: &str = "calls_of_one_length_never_stall_a_send_queue";
 
+/// With each of these, UCX alone would let unsignaled sends fill a queue pair.
+const SETTINGS: &[(&str, &str)] =
+    &[("UCX_RC_MLX5_TX_CQ_MODERATION", "100"), ("UCX_RC_TX_QUEUE_LEN", "32"), ("UCX_RC_TX_MAX_BB", "64")];
+
 const MIB: u64 = 1 << 20;
 
 const SERVERS: usize = 64;
@@ -37,8 +41,7 @@ const CALLS: usize = 768;
 const ANSWER: usize = 6 << 10;
 
 pub fn trials() -> Vec<Trial> {
-    let settings = [("UCX_RC_MLX5_TX_CQ_MODERATION", "100"), ("UCX_RC_TX_QUEUE_LEN", "32"), ("UCX_RC_TX_MAX_BB", "64")];
-    let tuned = settings.map(|setting| child::trial(format!("queues/{LENGTHS}_with_{}", setting.0), &[setting]));
+    let tuned = SETTINGS.chunks(1).map(|one| child::trial(format!("queues/{LENGTHS}_with_{}", one[0].0), one));
     let plain = [SMALL, USUAL, SHORT, LENGTHS].map(|case| child::trial(format!("queues/{case}"), &[]));
     plain.into_iter().chain(tuned).collect()
 }

@@ -73,7 +73,7 @@ const ROWS: [(&str, u64); 28] = [
 
 /// These take the place of all others under `cargo xtask card`. They need UCX 1.22, and include the instructions of the simulated card.
 const CARD_ROWS: [(&str, u64); 3] =
-    [("put/ucx/32/65536", 18_040), ("get/ucx/32/65536", 19_590), ("echo/ucx/32/65536", 29_760)];
+    [("put/ucx/32/65536", 17_200), ("get/ucx/32/65536", 18_950), ("echo/ucx/32/65536", 27_500)];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
