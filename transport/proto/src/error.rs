@@ -66,10 +66,10 @@ impl ErrorKind {
 ///
 /// Its text contains the cause, and it has no `source()`, because most programs log only that text.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
-pub struct Error(
-    // Boxed, so that a `Result<()>` fits into a register.
-    Box<Details>,
-);
+pub struct Error {
+    /// Boxed, so that a `Result<()>` fits into a register.
+    details: Box<Details>,
+}
 
 #[derive(Clone, PartialEq, Eq)]
 struct Details {
@@ -81,7 +81,7 @@ struct Details {
 
 impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Details { kind, text, os, ucx } = &*self.0;
+        let Details { kind, text, os, ucx } = &*self.details;
         f.debug_struct("Error").field("kind", kind).field("text", text).field("os", os).field("ucx", ucx).finish()
     }
 }
@@ -89,10 +89,10 @@ impl fmt::Debug for Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // The system's own words are in the text. To a reader, a port in use is no invalid argument.
-        if self.0.kind != ErrorKind::Invalid || self.0.os.is_none() {
-            write!(f, "{}: ", self.0.kind.as_str())?;
+        if self.details.kind != ErrorKind::Invalid || self.details.os.is_none() {
+            write!(f, "{}: ", self.details.kind.as_str())?;
         }
-        f.write_str(&self.0.text)
+        f.write_str(&self.details.text)
     }
 }
 
@@ -100,7 +100,8 @@ impl Error {
     /// An error of `kind`, with a text that says what happened and, where it can, what to do.
     #[cold]
     pub fn new(kind: ErrorKind, text: impl Into<Cow<'static, str>>) -> Self {
-        Self(Box::new(Details { kind, text: text.into(), os: None, ucx: None }))
+        let details = Details { kind, text: text.into(), os: None, ucx: None };
+        Self { details: Box::new(details) }
     }
 
     /// Wraps an I/O error. `doing` names the operation that failed.
@@ -121,34 +122,35 @@ impl Error {
             io::ErrorKind::InvalidInput => ErrorKind::Invalid,
             _ => ErrorKind::System,
         };
-        Self(Box::new(Details { kind, text: format!("{doing}: {error}").into(), os: error.raw_os_error(), ucx: None }))
+        let details = Details { kind, text: format!("{doing}: {error}").into(), os: error.raw_os_error(), ucx: None };
+        Self { details: Box::new(details) }
     }
 
     /// Adds the UCX status that caused the error.
     #[must_use]
     pub fn with_ucx(mut self, status: i8) -> Self {
-        self.0.ucx = Some(status);
+        self.details.ucx = Some(status);
         self
     }
 
     /// The kind of error, for programs to match on.
     pub fn kind(&self) -> ErrorKind {
-        self.0.kind
+        self.details.kind
     }
 
     /// The text, without the kind.
     pub fn text(&self) -> &str {
-        &self.0.text
+        &self.details.text
     }
 
     /// The `errno` that caused the error, if the operating system reported one.
     pub fn os_error(&self) -> Option<i32> {
-        self.0.os
+        self.details.os
     }
 
     /// The `ucs_status_t` that caused the error, if UCX reported one.
     pub fn ucx_status(&self) -> Option<i8> {
-        self.0.ucx
+        self.details.ucx
     }
 }
 
@@ -266,13 +268,13 @@ pub trait ErrorExt {
 
 impl ErrorExt for Error {
     fn with_os(mut self, error: &io::Error) -> Self {
-        self.0.os = error.raw_os_error();
+        self.details.os = error.raw_os_error();
         self
     }
 
     fn at(mut self, address: Option<SocketAddr>) -> Self {
-        if let Some(address) = address.map(|address| address.to_string()).filter(|at| !self.0.text.contains(at)) {
-            self.0.text = format!("{} ({address})", self.0.text).into();
+        if let Some(address) = address.map(|address| address.to_string()).filter(|at| !self.details.text.contains(at)) {
+            self.details.text = format!("{} ({address})", self.details.text).into();
         }
         self
     }
