@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the ucblk of each release that releases.sh chooses, as raft/target/released/COMMIT/ucblk. The tests run them as peers.
-# With `--release`, it builds raft/target/released/0ad3bee0-optimized/ucblk, with which the benchmark compares today's.
+# With `--release`, it builds raft/target/released/d623b8df-optimized/ucblk, with which the benchmark compares today's.
 # A release never changes, so its program is kept in the user's cache for other clones.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -11,7 +11,7 @@ suffix=
 profile=dev
 folder=debug
 if [ "${1:-}" = --release ]; then
-    releases=0ad3bee0
+    releases=d623b8df
     suffix=-optimized
     profile=release
     folder=release

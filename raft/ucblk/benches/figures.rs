@@ -23,7 +23,7 @@ const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp")
 const PARTS: [&str; 9] =
     ["fio-auto", "fio-tcp", "fio-ucx", "fio-qemu", "convert", "cost", "pause", "transfer", "groups"];
 
-const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/0ad3bee0-optimized/ucblk");
+const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/d623b8df-optimized/ucblk");
 
 const URI: &str = "'nbd+unix:///v?socket=v.sock'";
 
@@ -118,7 +118,7 @@ async fn both_builds(scheme: &str, size: &str) -> [Contender; 2] {
     old.tool = OPTIMIZED_RELEASE;
     [
         Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), size).await,
-        Contender::ucblk(format!("0ad3bee0 over {name}"), old, size).await,
+        Contender::ucblk(format!("d623b8df over {name}"), old, size).await,
     ]
 }
 

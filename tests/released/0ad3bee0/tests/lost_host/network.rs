@@ -27,6 +27,12 @@ impl Network {
     pub fn lose(&self, host: &str) {
         nft(&format!("add rule ip hosts lost ip saddr {host} drop; add rule ip hosts lost ip daddr {host} drop"));
     }
+
+    /// Lets the packets of all lost hosts pass again.
+    #[allow(dead_code, reason = "only the programs of later releases call it")]
+    pub fn restore(&self) {
+        nft("flush chain ip hosts lost");
+    }
 }
 
 fn nft(commands: &str) {
