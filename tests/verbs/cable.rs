@@ -12,7 +12,16 @@ pub enum Cable {
 
 impl Cable {
     pub fn set(self, process: &Peer) {
-        let file = format!("/proc/{}/card_unplugged", process.pid());
+        self.set_in(process.pid());
+    }
+
+    /// Changes the cable of this process.
+    pub fn set_here(self) {
+        self.set_in(std::process::id());
+    }
+
+    fn set_in(self, process: u32) {
+        let file = format!("/proc/{process}/card_unplugged");
         std::fs::write(file, (self as u8).to_string()).expect("the card has this file");
     }
 }
