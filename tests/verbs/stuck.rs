@@ -1,15 +1,16 @@
 //! RDMA goes silent during a transfer, or is only slow. The card never gives up here, and TCP works.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use libtest_mimic::Trial;
 use testkit::child::{self, Peer, parent_line};
 use testkit::echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way};
+use testkit::relay::{Pass, Relay};
 use testkit::wait::until;
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use ucrpc::transport::{ConnectionConfig, ListenConfig};
-use ucrpc::{Bytes, Channel, Server, Streaming};
+use ucrpc::{BudgetConfig, Bytes, Channel, Code, RetryOn, RetryPolicy, Server, Streaming};
 
 use crate::{cable::Cable, store::PATIENCE};
 
@@ -22,9 +23,10 @@ const A_WHILE: Duration = Duration::from_secs(4);
 const SLOW: &[(&str, &str)] = &[("CARD_MBIT", "20")];
 
 pub fn trials() -> Vec<Trial> {
-    let cases: [(_, &[_]); 5] = [
+    let cases: [(_, &[_]); 6] = [
         ("what_can_leave_takes_tcp_and_the_rest_waits", &[("CARD_RETRY_MS", "600000")]),
         ("unread_requests_do_not_run_after_their_client_has_left", &[("CARD_RETRY_MS", "600000")]),
+        ("nothing_follows_before_the_server_has_confirmed", &[("CARD_RETRY_MS", "600000")]),
         ("one_slow_body_stays", SLOW),
         ("a_slow_queue_stays", SLOW),
         ("calls_stay_with_a_paused_or_held_up_server", &[("CARD_RETRY_MS", "600000")]),
@@ -37,6 +39,9 @@ pub async fn run(case: &str) {
         "serve" => serve().await,
         "what_can_leave_takes_tcp_and_the_rest_waits" => unplugged().await,
         "unread_requests_do_not_run_after_their_client_has_left" => unread().await,
+        "nothing_follows_before_the_server_has_confirmed" => {
+            _ = tokio::join!(late_confirmation(false), late_confirmation(true), lost_confirmation())
+        }
         "one_slow_body_stays" => slow(1, 8 << 20).await,
         "a_slow_queue_stays" => slow(64, BLOCK).await,
         "calls_stay_with_a_paused_or_held_up_server" => _ = tokio::join!(hindered(true), hindered(false)),
@@ -102,6 +107,13 @@ async fn unplugged() {
     let (repeating, abandoning, mixed, streaming) = tokio::join!(single(), single(), single(), single());
     let patient = connect(Channel::builder(&address).outage_timeout(PATIENCE)).await;
     let cluster = connect(Channel::cluster(format!("list://{address}"))).await;
+    let retrying = |policy| connect(Channel::builder(&address).retry(policy));
+    let when =
+        |answer| RetryPolicy::default().on(RetryOn::When(Arc::new(move |why| answer && why.code() == Code::ETIMEDOUT)));
+    let refusing = [RetryPolicy::default().on(RetryOn::Never), RetryPolicy::default().max_attempts(1), when(false)];
+    let mut refusing = join_all(refusing.map(retrying)).await;
+    refusing.push(connect(Channel::builder(&address).budget(BudgetConfig { per_call: 0.0, burst: 0 })).await);
+    let agreeing = retrying(when(true)).await;
     let (mut sender, requests) = Streaming::channel(1);
     let mut replies = streaming.chat(requests).await.expect("a stream");
     let before = started(&mut server);
@@ -109,11 +121,13 @@ async fn unplugged() {
     Cable::Unplugged.set(&server);
     let waiting = [(&mixed, false), (&mixed, true), (&patient, true), (&cluster, false)];
     let waiting = waiting.map(|(client, is_repeatable)| echo(client, BLOCK, is_repeatable));
+    let unrepeated: Vec<_> = refusing.iter().map(|client| echo(client, BLOCK, true)).collect();
+    let repeated = echo(&agreeing, BLOCK, true);
     let abandoned = echo(&abandoning, BLOCK, false);
     sender.send(EchoRequest::default()).await.expect("room");
 
     // These are more than the budget for retries allows.
-    check((0..40).map(|_| echo(&repeating, BLOCK, true)), "tcp").await;
+    check((0..40).map(|_| echo(&repeating, BLOCK, true)).chain([repeated]), "tcp").await;
     abandoned.abort();
     for client in [&abandoning, &streaming, &cluster] {
         let has_left = || client.caller().connection_infos().iter().all(|info| info.transport.to_string() == "tcp");
@@ -123,9 +137,9 @@ async fn unplugged() {
     let behind = echo(&mixed, 8, false);
 
     Cable::Working.set(&server);
-    check(waiting.into_iter().chain([behind]), "ucx").await;
+    check(waiting.into_iter().chain(unrepeated).chain([behind]), "ucx").await;
     replies.next().await.expect("a reply").expect("the stream has survived");
-    assert_eq!(started(&mut server) - before, 40 + 3 + 5, "a request that was given up has run");
+    assert_eq!(started(&mut server) - before, 41 + 3 + 9, "a request that was given up has run");
 }
 
 /// The server stops reading, because its responses wait.
@@ -147,6 +161,60 @@ async fn unread() {
     keeps_connection.abort();
     check(calls, "tcp").await;
     assert_eq!(started(&mut server), before + CALLS);
+}
+
+/// Returns true if these bytes from the client have the Ping with which it asks to leave.
+fn asks_to_leave(bytes: &[u8]) -> bool {
+    bytes.windows(8).any(|id| id == (u64::MAX - 479).to_le_bytes())
+}
+
+/// A proxy delays the client's question. Neither the repetition of a call nor a call after an abandoned one may start meanwhile.
+async fn late_confirmation(is_abandoned: bool) {
+    let (mut server, address) = start();
+    let (is_held, runtime) = (watch::Sender::new(false), tokio::runtime::Handle::current());
+    let theirs = is_held.clone();
+    let relay = Relay::start(address, move |link| {
+        let hold = |bytes: &[u8]| {
+            if asks_to_leave(bytes) {
+                theirs.send_replace(true);
+                _ = runtime.block_on(theirs.subscribe().wait_for(|is_held| !is_held));
+            }
+            Pass::All
+        };
+        link.forward_through(hold, |_| Pass::All);
+    });
+    let client = connect(Channel::builder(relay.address())).await;
+
+    Cable::Unplugged.set(&server);
+    let mut calls = vec![echo(&client, BLOCK, !is_abandoned)];
+    if is_abandoned {
+        calls.remove(0).abort();
+    }
+    until("the client asks to leave", || *is_held.borrow()).await;
+    calls.push(echo(&client, 8, false));
+    sleep(A_WHILE / 4).await;
+    assert_eq!(started(&mut server), 1, "a call has started while an older request still could");
+
+    is_held.send_replace(false);
+    let count = calls.len();
+    check(calls, "tcp").await;
+    Cable::Working.set(&server);
+    sleep(A_WHILE / 4).await;
+    assert_eq!(started(&mut server), 1 + count, "a request that was given up has run");
+}
+
+/// A proxy ends the socket instead of passing the question on.
+async fn lost_confirmation() {
+    let (mut server, address) = start();
+    let cut = |bytes: &[u8]| if asks_to_leave(bytes) { Pass::ThenCut(0) } else { Pass::All };
+    let relay = Relay::start(address, move |link| link.forward_through(cut, |_| Pass::All));
+    let client = connect(Channel::builder(relay.address())).await;
+
+    Cable::Unplugged.set(&server);
+    let call = client.echo(EchoRequest::default()).attachment(vec![1; BLOCK]).repeatable(true);
+    let status = call.await.expect_err("the call was repeated without the server's confirmation");
+    assert_eq!((status.code(), started(&mut server)), (Code::ECONNRESET, 1), "{status}");
+    check([echo(&client, 8, false)], "tcp").await;
 }
 
 async fn slow(calls: usize, len: usize) {

@@ -86,11 +86,9 @@ impl Attempt {
         !(is_silent || nested::parks_thread(cx) && conn.dispatcher.is_current())
     }
 
-    /// Lets a repeatable call leave a stuck transfer, unless the card may keep the caller's buffer.
-    pub(super) fn offer_to_move(&self) {
-        if !self.lands {
-            self.conn().offer_to_move(self.id);
-        }
+    /// Returns true if its transfer is stuck, and the card cannot keep a buffer of the caller.
+    pub(super) fn could_move(&self) -> bool {
+        !self.lands && outage::is_stuck(&self.conn().sender)
     }
 
     #[cold]

@@ -40,8 +40,10 @@ pub(super) struct Extended {
     pub(super) hedge_after: Option<Duration>,
     pub(super) hedge_at: Option<Instant>,
     pub(super) retry_at: Option<Instant>,
-    /// The retries that only waited for a leader, or left a connection that was stuck, or lost while idle. They count against no limit.
+    /// The retries that only waited for a leader, or whose requests a lost connection had held back. They count against no limit.
     pub(super) free_retries: u32,
+    /// Whether the next retry after a lost connection is granted in advance. `None` until a stuck transfer raises that question.
+    pub(super) may_move: Option<bool>,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
     pub(super) alarm: Alarm,
     /// `deadline` and `retry_at` on the paused clock of a test.

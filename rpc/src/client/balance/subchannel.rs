@@ -18,7 +18,7 @@ mod reconnect;
 mod tests;
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -139,6 +139,18 @@ pub(crate) struct Subchannel {
     pub(crate) membership: Option<Membership>,
     /// In a cluster, it has carried a stream.
     pub(crate) has_streamed: AtomicBool,
+    /// The number of its [`LeavingGuard`]s.
+    leaving: AtomicU32,
+}
+
+/// Keeps calls off a subchannel's next connection while an earlier one leaves a stuck transfer, whose requests could start after them.
+pub(crate) struct LeavingGuard(Arc<Subchannel>);
+
+impl Drop for LeavingGuard {
+    fn drop(&mut self) {
+        self.0.leaving.fetch_sub(1, Ordering::AcqRel);
+        self.0.wake_task();
+    }
 }
 
 /// A subchannel at one moment.
@@ -191,6 +203,7 @@ impl Subchannel {
             health: CachePadded::default(),
             membership,
             has_streamed: AtomicBool::new(false),
+            leaving: AtomicU32::new(0),
         })
     }
 
@@ -387,6 +400,12 @@ impl Subchannel {
             self.note_break(conn);
         }
         self.forget(conn, why);
+    }
+
+    /// Takes no lock, so the caller may hold that of a connection's table.
+    pub(crate) fn hold_next_connection(self: &Arc<Self>) -> LeavingGuard {
+        self.leaving.fetch_add(1, Ordering::AcqRel);
+        LeavingGuard(self.clone())
     }
 
     /// A connection takes no more calls.

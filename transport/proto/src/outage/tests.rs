@@ -151,3 +151,17 @@ fn neither_side_can_make_the_other_wait_beyond_its_limit() {
         assert_eq!(client.patience(), patience);
     }
 }
+
+#[test]
+fn a_stuck_transfer_is_left_only_if_the_server_can_confirm_that() {
+    let (calls, idle) = (Load { has_calls: true, has_streams: false }, Load { has_calls: false, has_streams: false });
+    let verdicts =
+        |rules: &ClientRules, load| [true, false].map(|can_leave| rules.verdict_if_stuck(load, true, can_leave));
+    let mut single = ClientRules::new(Role::Single, None, false);
+    assert_eq!(verdicts(&single, calls), [Verdict::GiveUp, Verdict::Wait]);
+    assert_eq!(verdicts(&single, idle), [Verdict::Redial; 2]);
+
+    single.on_abandoned();
+    assert_eq!(verdicts(&single, idle), [Verdict::GiveUp, Verdict::Wait]);
+    assert_eq!(verdicts(&ClientRules::new(Role::Cluster, None, false), calls), [Verdict::GiveUp, Verdict::Redial]);
+}

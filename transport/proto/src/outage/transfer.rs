@@ -6,6 +6,9 @@
 //! direction, and the load cannot explain that for both.
 //!
 //! This ends no connection, because the card may still succeed. [`ClientRules`](super::ClientRules) decides what to do.
+//!
+//! UCX cannot cancel what it has posted, so a client that only closed its end could see an old request run after newer ones. It therefore
+//! sends [`LEAVE`] on the control socket, and goes on only after [`LEFT`]. The end of that socket is no answer, because a proxy may have ended it.
 
 #[cfg(test)]
 mod tests;
@@ -27,6 +30,15 @@ const LEAST_GRACE: Duration = Duration::from_secs(1);
 /// A report is the low four bits of the id of a Ping or a Pong. An older server repeats the question, which is no answer.
 const QUESTION: u64 = 0xffff_ffff_ffff_fe00;
 const ANSWER: u64 = QUESTION + 16;
+
+/// The feature of a side that knows [`LEAVE`] and [`LEFT`].
+pub const LEAVE_FEATURE: u64 = 32768;
+
+/// The id of the Ping with which a client asks the server to start no more requests of this connection.
+pub const LEAVE: u64 = QUESTION + 32;
+
+/// The id of the Pong with which the server confirms that.
+pub const LEFT: u64 = LEAVE + 1;
 
 /// What one side has seen since its last report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -1,16 +1,23 @@
-//! Exchanges the reports that tell a stuck transfer from a slow one. `proto/outage/transfer.rs` judges them.
+//! Exchanges the reports that tell a stuck transfer from a slow one, and the two messages with which a client leaves it.
+//! `proto/outage/transfer.rs` has the rules.
 
 use crate::{
-    Result,
+    Error, ErrorKind, Result,
     link::{Backend, core::ConnCore, io::Io, receive, ucx::UcxLink},
     proto::{
         connection::UNASKED,
         control,
         header::Kind,
         hello::Message,
-        outage::transfer::{Activity, Finding, Report, Sample},
+        outage::transfer::{Activity, Finding, LEAVE, LEFT, Report, Sample},
     },
+    shared::outage::Leave,
 };
+
+/// The error of a connection that has left a stuck transfer.
+pub(crate) fn error() -> Error {
+    Error::new(ErrorKind::TimedOut, "the peer's process runs, but a transfer over rdma is stuck")
+}
 
 impl UcxLink {
     /// Sends a PING on the control socket, and a report if the connection's protocol could leave a stuck transfer.
@@ -25,6 +32,12 @@ impl UcxLink {
     }
 
     pub(super) fn on_socket_ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
+        if id == LEAVE && core.is_accepted {
+            core.shared.outage.advance(Leave::Asked);
+            core.wake_task();
+            return Ok(());
+        }
+
         let Some(theirs) = Report::of_question(id).filter(|_| self.has_card) else {
             return self.say(&Message::Pong(id));
         };
@@ -40,6 +53,12 @@ impl UcxLink {
     }
 
     pub(super) fn on_socket_pong(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
+        if id == LEFT && !core.is_accepted {
+            // A server that nobody has asked is closing the socket, which gives the usual error.
+            let was_asked = core.shared.outage.advance(Leave::Confirmed) == Leave::Asked;
+            return if was_asked { Err(error()) } else { Ok(()) };
+        }
+
         let Some(theirs) = Report::of_answer(id) else {
             return receive::control(core, io, self, (Kind::Pong, 0), &control::encode_ping(id));
         };
@@ -47,6 +66,26 @@ impl UcxLink {
         let finding = self.watch.on_answer(theirs, core.config.keepalive.unwrap_or_default(), io.now);
         core.publish_stuck(finding == Finding::Stuck);
         if finding == Finding::Suspect { self.send_heartbeat(core, io) } else { Ok(()) }
+    }
+
+    /// Sends the client's question, or the server's answer.
+    #[cold]
+    pub(super) fn announce_leave(&mut self, core: &ConnCore) -> Result<()> {
+        self.say(&if core.is_accepted { Message::Pong(LEFT) } else { Message::Ping(LEAVE) })
+    }
+
+    /// A server's own keepalive deadline passes at about the time at which its client leaves, so the question may cross the close.
+    /// The server starts no more requests of a connection that ends while it is stuck, and says so without being asked.
+    pub(super) fn confirm_at_close(&mut self, core: &ConnCore) {
+        let outage = &core.shared.outage;
+        let may_be_asked = match outage.leave() {
+            Leave::Impossible => false,
+            Leave::Possible => outage.is_stuck(),
+            Leave::Asked | Leave::Confirmed => true,
+        };
+        if core.is_accepted && may_be_asked {
+            _ = self.announce_leave(core);
+        }
     }
 
     fn send_heartbeat(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {

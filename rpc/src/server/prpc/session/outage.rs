@@ -1,17 +1,44 @@
 //! Follows the rules for a client that is cut off, which `ucrpc-proto` has in `outage/rules.rs`.
 
-use std::task::Context;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::outage::{Load, MAX_PATIENCE, Terms, Verdict, is_possible, set_patience};
+use ucrpc_transport::__private::outage::{
+    Load, MAX_PATIENCE, Terms, Verdict, confirm_leave, is_possible, set_patience, stuck_error,
+};
 use ucrpc_transport::SendError;
 
-use super::Session;
+use super::{Session, State};
 use crate::call::shutdown::ServerPhase;
 use crate::server::prpc::replies::Replies;
 use crate::server::prpc::tasks::CallTasks;
 use crate::wire::outage::OutageFrame;
 
+/// How long a client that leaves has to close its connection. The server does not close first, because the end of a side connection or of an
+/// endpoint could overtake its confirmation.
+const LEAVE_GRACE: Duration = Duration::from_secs(3);
+
 impl Session {
+    /// Drops the requests of a client that leaves a stuck transfer, confirms that, and waits for the end of the connection.
+    #[cold]
+    pub(super) fn poll_left(&mut self, tasks: &mut CallTasks, cx: &mut Context<'_>) -> Poll<()> {
+        let until = if let State::Left(until) = self.state { until } else { self.let_leave(tasks) };
+        if !self.sender.is_open() {
+            return Poll::Ready(());
+        }
+        self.alarm.poll(&tasks.replies.streams.dispatcher, Some(until), cx).map(|()| self.sender.abort())
+    }
+
+    /// Returns the end of the client's grace.
+    fn let_leave(&mut self, tasks: &mut CallTasks) -> Instant {
+        let until = Instant::now() + LEAVE_GRACE;
+        self.enter(State::Left(until));
+        self.parked = None;
+        tasks.cancel_all(&stuck_error().into(), false);
+        confirm_leave(&self.sender);
+        until
+    }
+
     fn may_wait(&self, replies: &Replies) -> bool {
         replies.is_ucrpc && !self.server.has_own_keepalive && is_possible(&self.sender)
     }
