@@ -15,6 +15,7 @@ mod concurrent;
 mod conversations;
 mod handlers;
 mod memory;
+mod moving;
 mod on_demand;
 mod packs;
 mod parity;
@@ -39,6 +40,7 @@ const CASES: &[&[Case]] = &[
     conversations::CASES,
     handlers::CASES,
     memory::CASES,
+    moving::CASES,
     on_demand::CASES,
     packs::CASES,
     parity::CASES,
