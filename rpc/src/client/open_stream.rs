@@ -31,7 +31,7 @@ impl OpenStream {
 impl Channel {
     /// Makes a raw call that opens a stream.
     pub fn open_raw(&self, call: RawCall, config: StreamConfig) -> OpenStream {
-        OpenStream::start(self.clone(), call, Opens { config, is_upload: false })
+        OpenStream::start(self.clone(), call, Opens { config, is_upload: false, is_byte_stream: true })
     }
 }
 

@@ -106,7 +106,7 @@ impl Opened {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
-        let opens = Opens { config: channel.inner.streaming, is_upload };
+        let opens = Opens { config: channel.inner.streaming, is_upload, is_byte_stream: false };
         let call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream) = call.await?;

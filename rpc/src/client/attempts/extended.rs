@@ -19,6 +19,8 @@ pub(in crate::client) struct Opens {
     /// Only the client streams. The caller then sees nothing of the stream's opening, which comes with the handler's first
     /// read. So the channel's timeout ends when the handler runs.
     pub(in crate::client) is_upload: bool,
+    /// The caller gets a `ByteStream`, whose messages keep their order relative to later calls.
+    pub(in crate::client) is_byte_stream: bool,
 }
 
 #[derive(Default)]
@@ -68,6 +70,9 @@ impl Extended {
     /// Opens this side's half of the call's stream, if it has one, on the connection of an attempt.
     pub(super) fn open_stream(&mut self, conn: &Conn, id: i64) -> Result<Option<StreamSettings>, Status> {
         let Some(opens) = self.opens else { return Ok(None) };
+        if opens.is_byte_stream {
+            conn.calls().outage.on_byte_stream();
+        }
         let stream = conn.streams.open(opens.config, id, None)?;
         Ok(Some(self.stream.insert(Owner(stream)).0.settings()))
     }

@@ -165,3 +165,12 @@ fn a_stuck_transfer_is_left_only_if_the_server_can_confirm_that() {
     assert_eq!(verdicts(&single, idle), [Verdict::GiveUp, Verdict::Wait]);
     assert_eq!(verdicts(&ClientRules::new(Role::Cluster, None, false), calls), [Verdict::GiveUp, Verdict::Redial]);
 }
+
+#[test]
+fn no_call_passes_a_byte_stream_by_leaving_a_stuck_transfer() {
+    let mut rules = ClientRules::new(Role::Single, None, false);
+    rules.on_byte_stream();
+    for (has_calls, has_streams) in [(false, false), (false, true), (true, false), (true, true)] {
+        assert_eq!(rules.verdict_if_stuck(Load { has_calls, has_streams }, true, true), Verdict::Wait);
+    }
+}
