@@ -26,7 +26,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "instructions",
         about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
-                the long form also counts shared writes",
+                the long form also counts shared writes, and tests a function that Rust 1.95 has miscompiled",
         needs: &[VALGRIND, UCX, NEW_VERBS_UCX, VERBS_HEADERS, ROOT],
         builds: &["cargo build --release -p instructions --bins --example pick"],
         lines: &[
@@ -35,7 +35,10 @@ pub(super) const STEPS: &[Step] = &[
              cargo run --release -p instructions",
             "ulimit -n 11000 && cargo run --release -p instructions --example pick",
         ],
-        long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
+        long_adds: &[
+            "UCX_TLS=posix cargo run --release -p instructions --example sharing",
+            "cargo test --release -p ucrpc-proto --lib -- a_side_ends_its_stream_once",
+        ],
         ..STEP
     },
     Step {
