@@ -2,6 +2,7 @@
 
 mod budget;
 mod constants;
+mod filling;
 mod frames;
 mod hostile;
 mod mappings;

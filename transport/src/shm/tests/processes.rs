@@ -30,6 +30,7 @@ fn child() {
         None if role == "no-mappings" => super::shortage::without_mappings(),
         None if role == "recovery" => super::shortage::after_a_shortage_of_mappings(),
         None if role == "stall" => super::shortage::with_a_stalled_sender(),
+        None if role == "short-files" => super::filling::with_a_lowered_limit_on_files(),
         None => run_short(),
     }
 }
