@@ -32,6 +32,7 @@ const OPTIONAL: &[c_long] = &[
     libc::SYS_inotify_init1,
     libc::SYS_madvise,
     libc::SYS_memfd_create,
+    libc::SYS_pwritev,
     libc::SYS_sched_setaffinity,
     libc::SYS_setpriority,
     libc::SYS_timerfd_create,

@@ -39,8 +39,9 @@ conditions! {
     LITTLE_ADDRESS_SPACE => leave_address_space(4 << 20),
     ONE_CORE => use_one_core(),
     SHORT_FILES => limit(Resource::Fsize, 100_000),
-    NO_FALLOCATE => system::deny(&[libc::SYS_fallocate]),
-    NO_SHARED_PAGES => system::deny(&[libc::SYS_fallocate, libc::SYS_madvise]),
+    // A write to the descriptor would take the pages of a new buffer, too.
+    NO_FALLOCATE => system::deny(&[libc::SYS_fallocate, libc::SYS_pwritev]),
+    NO_SHARED_PAGES => system::deny(&[libc::SYS_fallocate, libc::SYS_pwritev, libc::SYS_madvise]),
     NO_SHARED_MEMORY => system::deny(&[libc::SYS_memfd_create, libc::SYS_ftruncate, libc::SYS_fstatfs]),
     FORKS => drop(thread::spawn(|| loop {
         system::fork_for(Duration::from_millis(20));
