@@ -19,6 +19,7 @@ pub const CASES: &[Case] = cases![
     small_calls_pass_large_ones_that_are_stuck: &[CONCURRENT_TCP],
     small_calls_pass_large_ones_that_are_stuck_inside_tls: &[CONCURRENT_TCP],
     small_calls_pass_an_attachment_that_waits_for_its_handler: CONCURRENT,
+    only_calls_that_overlap_leave_the_main_connection_of_one_host: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_first_burst_moves_when_the_side_connection_opens: &[CONCURRENT_TCP],
     a_cancel_follows_its_large_request: &[CONCURRENT_TCP],
     a_cancel_follows_its_request_on_a_side_connection_that_closes: &[CONCURRENT_TCP],

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use std::time::Instant;
 
 use futures_util::future::{join_all, try_join_all};
 use testkit::{certs::Authority, wait::until};
@@ -91,6 +92,40 @@ pub async fn small_calls_pass_an_attachment_that_waits_for_its_handler(over: &'s
     download(scene.client.clone(), 10).await.unwrap();
     scene.state.gate.send_replace(true);
     assert!(*large.await.unwrap().unwrap().attachment() == content(1, LARGE));
+}
+
+/// Returns true if most of a dozen rounds take the side connection. Each of those takes its dispatcher at least one turn.
+async fn takes_side(scene: &Scene, round: impl AsyncFn()) -> bool {
+    let side = side_dispatchers(&scene.server).remove(0);
+    let before = side.stats().turns_with_work;
+    for _ in 0..12 {
+        round().await;
+    }
+    side.stats().turns_with_work - before > 6
+}
+
+pub async fn only_calls_that_overlap_leave_the_main_connection_of_one_host(over: &'static Over) {
+    let (scene, begun) = (Scene::new(over).await, Instant::now());
+    let client = || scene.client.clone();
+    let lone = async || {
+        echo(client(), 0, 10).await.unwrap();
+        echo(client(), 1, MIB / 4).await.unwrap();
+    };
+    // A control message that meets a large frame counts as another call for a second, so the first attempts may fail.
+    loop {
+        // This one is too long for the main connection, which says nothing about the next ones.
+        echo(client(), 2, LARGE).await.unwrap();
+        if !takes_side(&scene, lone).await {
+            break;
+        }
+        assert!(begun.elapsed() < LONG / 5, "lone calls take the side connection");
+    }
+
+    // Both requests are small, so the server must notice that they overlap.
+    let together = async || drop(tokio::try_join!(download(client(), MIB / 4), echo(client(), 0, 10)).unwrap());
+    while !takes_side(&scene, together).await {
+        assert!(begun.elapsed() < LONG / 2, "calls that overlap stay on the main connection");
+    }
 }
 
 /// No call waits for the side connection, but those that wait for the main one take it when it has opened.

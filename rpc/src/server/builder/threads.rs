@@ -35,7 +35,8 @@ impl ServerBuilder {
     /// when its frames of 32 KiB or more add up to that, which costs it one round trip, and stays until the side connection closes.
     ///
     /// Frames of up to about 1 MiB stay on the main connection while it carries nothing else and they come one at a time, because
-    /// that saves two thread switches. So the first small call after a second of such traffic may wait for one of them.
+    /// that saves two thread switches. So the first small call after a second of such traffic may wait for one of them. On one host,
+    /// except over UCX, they also stay if small calls come between them, as long as no two calls overlap.
     ///
     /// Over RDMA, the frames of calls also stay if their bodies have at most 4 MiB. About 8 MiB are in flight, and small calls pass them.
     /// They leave if more than 768 KiB of them need a copy, or if the peer reads nothing for 50 ms while a side connection is open.
