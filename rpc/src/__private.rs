@@ -8,7 +8,9 @@ use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::side::force_flows;
-use crate::streaming::{ServedStream, Streaming};
+pub use crate::streaming::message_batch::MessageBatch;
+pub use crate::streaming::piped::Outgoing;
+use crate::streaming::{Outflow, RawRequests, ServedStream, Streaming};
 pub use crate::streams::BatchControl;
 pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
@@ -63,6 +65,16 @@ pub fn batches_of_call<T>(replies: &Streaming<T>) -> Option<BatchControl> {
 /// The same on a server.
 pub fn batches_of_served(stream: &ServedStream) -> Option<BatchControl> {
     stream.batches()
+}
+
+/// As [`Outflow::next`], but leaves the messages in their batch.
+pub async fn next_outgoing(outflow: &mut Outflow) -> Option<Outgoing> {
+    outflow.next_outgoing().await
+}
+
+/// The requests of a streaming call in the batches into which they are encoded.
+pub fn request_batches(requests: RawRequests) -> Streaming<MessageBatch> {
+    requests.into_batches()
 }
 
 /// For the fuzzer: decodes a control frame of side connections, and encodes it again. `None` if the bytes are no such frame.

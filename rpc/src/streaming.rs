@@ -45,8 +45,9 @@
 
 mod bursts;
 mod byte_stream;
+pub(crate) mod message_batch;
 mod messages;
-mod piped;
+pub(crate) mod piped;
 mod sender;
 mod serve;
 mod time_slice;

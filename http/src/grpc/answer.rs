@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hyper::{HeaderMap, Response, header::CONTENT_TYPE};
 use ucrpc_rpc::{
-    __private::{has_workers, run_on_workers},
+    __private::{MessageBatch, has_workers, run_on_workers},
     Status,
     call::ResponseParts,
     codec::CompressType,
@@ -68,9 +68,8 @@ impl<'a> Answer<'a> {
     }
 
     /// Sends messages of a stream, when the client has room for more.
-    pub(super) async fn send(&mut self, batch: Vec<MessageBuf>) -> Result<(), Status> {
-        let len = batch.iter().map(MessageBuf::len).sum();
-        let framed = self.frame(len, move |is_gzip| messages::frame_all(batch, is_gzip)).await?;
+    pub(super) async fn send(&mut self, batch: MessageBatch) -> Result<(), Status> {
+        let framed = self.frame(batch.size(), move |is_gzip| messages::frame_all(batch, is_gzip)).await?;
         let (pieces, body) = (self.counted(framed)?, self.body()?);
         room(body).await?;
         messages::send(body, pieces, false)

@@ -11,7 +11,7 @@ use prost_types::{
     MessageOptions, MethodDescriptorProto, ServiceDescriptorProto,
     field_descriptor_proto::{Label, Type},
 };
-use ucrpc_rpc::__private::server_stopping;
+use ucrpc_rpc::__private::{MessageBatch, server_stopping};
 use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
 
 use super::{answer::Answer, messages::Messages};
@@ -66,7 +66,7 @@ pub(super) async fn serve(
     loop {
         let now = state();
         if told.replace(now) != Some(now) {
-            answer.send(vec![MessageBuf::encode(&now, 0)]).await?;
+            answer.send(MessageBatch::of(&now)).await?;
         }
         if is_stopping {
             // Otherwise the server would wait for this call.

@@ -1,9 +1,10 @@
 //! gRPC's messages in a stream of bytes. Each has a prefix: a byte that says whether it is compressed, and its length.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use h2::SendStream;
 use hyper::HeaderMap;
 use ucrpc_rpc::{
+    __private::MessageBatch,
     Code, Status, Streaming,
     codec::{CompressType, DecompressError},
     server::Calls,
@@ -17,8 +18,6 @@ use crate::{
 };
 
 const PREFIX: usize = 5;
-/// Copying a message up to this length is cheaper than a frame for it.
-const SMALL: usize = 8 << 10;
 
 /// The longest request for health and reflection, bytes. It holds a name.
 const MAX_QUESTION: usize = 4 << 10;
@@ -36,34 +35,35 @@ pub(super) fn encoding(headers: &HeaderMap) -> Result<CompressType, Status> {
 
 /// A message with its prefix.
 pub(super) fn frame(message: MessageBuf, is_gzip: bool) -> Result<Segments, Status> {
-    pack(message, is_gzip).map(|(prefix, message)| message.with_prefix(prefix))
+    prefixed(if is_gzip { gzip(message)? } else { message }, is_gzip)
 }
 
-/// A batch of messages with their prefixes. Small ones share a piece, because each piece costs a frame of HTTP/2.
-pub(super) fn frame_all(batch: Vec<MessageBuf>, is_gzip: bool) -> Result<Segments, Status> {
-    let small = batch.iter().map(MessageBuf::len).filter(|len| *len <= SMALL);
-    let (mut joined, mut all) = (BytesMut::with_capacity(small.map(|len| PREFIX + len).sum()), Segments::new());
-    for message in batch {
-        let (prefix, message) = pack(message, is_gzip)?;
-        if message.len() <= SMALL {
-            joined.extend_from_slice(&prefix);
-            message.pieces().for_each(|piece| joined.extend_from_slice(piece));
-        } else {
-            all.push(joined.split().freeze());
-            message.with_prefix(prefix).into_vec().into_iter().for_each(|piece| all.push(piece));
+/// A batch of messages with their prefixes. Short ones share a piece, because each piece costs a frame of HTTP/2.
+pub(super) fn frame_all(mut batch: MessageBatch, is_gzip: bool) -> Result<Segments, Status> {
+    if is_gzip {
+        for message in std::mem::take(&mut batch).into_messages() {
+            batch.push(gzip(message)?, true);
         }
     }
-    all.push(joined.freeze());
+    let (mut joined, long) = batch.into_parts();
+    let (mut all, mut taken) = (Segments::new(), 0);
+    for (at, message) in long {
+        all.push(joined.split_to(at - taken));
+        taken = at;
+        prefixed(message, is_gzip)?.into_vec().into_iter().for_each(|piece| all.push(piece));
+    }
+    all.push(joined);
     Ok(all)
 }
 
-fn pack(mut message: MessageBuf, is_gzip: bool) -> Result<([u8; PREFIX], MessageBuf), Status> {
-    if is_gzip {
-        message = CompressType::Gzip.compress(message, 0).map_err(|error| Status::internal(error.to_string()))?;
-    }
+fn gzip(message: MessageBuf) -> Result<MessageBuf, Status> {
+    CompressType::Gzip.compress(message, 0).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn prefixed(message: MessageBuf, is_compressed: bool) -> Result<Segments, Status> {
     let too_long = |_| Status::new(Code::EMSGSIZE, "gRPC carries no message of 4 GiB or more");
     let [a, b, c, d] = u32::try_from(message.len()).map_err(too_long)?.to_be_bytes();
-    Ok(([is_gzip.into(), a, b, c, d], message))
+    Ok(message.with_prefix([is_compressed.into(), a, b, c, d]))
 }
 
 /// Hands the pieces of a message to h2, which keeps them until the peer has room.
@@ -198,5 +198,25 @@ impl Messages {
     pub(super) fn into_streaming(self) -> Streaming<Bytes> {
         let next = |mut all: Box<Self>| async move { Some((all.next().await.transpose()?, all)) };
         Streaming::new(futures_util::stream::unfold(Box::new(self), next))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_has_the_bytes_of_its_messages_framed_one_by_one() {
+        let mut random = fastrand::Rng::with_seed(1);
+        // Random bytes stay long when they are compressed, and zeros become short.
+        let noise = |len| std::iter::repeat_with(|| random.u8(..)).take(len).collect::<Vec<_>>();
+        let mut messages = [9000, 0, 10, 8192, 8193, 20_000, 3, 9000, 5].map(noise).to_vec();
+        messages.insert(3, vec![0; 50_000]);
+        let buffers = || messages.iter().map(|bytes| MessageBuf::copy_from_slice(bytes, 0));
+
+        for is_gzip in [false, true] {
+            let each: Segments = buffers().flat_map(|message| frame(message, is_gzip).unwrap().into_vec()).collect();
+            assert!(frame_all(buffers().collect(), is_gzip).unwrap() == each, "gzip: {is_gzip}");
+        }
     }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use prost::{Message, Oneof};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
-use ucrpc_rpc::__private::server_stopping;
-use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
+use ucrpc_rpc::__private::{MessageBatch, server_stopping};
+use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor};
 
 use super::{GrpcCode, answer::Answer, health, messages::Messages};
 
@@ -45,7 +45,7 @@ impl Reflection {
             let text = "not found: a service has its schema after ucrpc_build's descriptors(true)";
             let found =
                 found.or_else(|| Some(Found::Error(Failure { code: GrpcCode::NotFound as i32, text: text.into() })));
-            answer.send(vec![MessageBuf::encode(&Response { host, request, found }, 0)]).await?;
+            answer.send(MessageBatch::of(&Response { host, request, found })).await?;
         }
     }
 }

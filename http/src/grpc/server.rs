@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 use hyper::{HeaderMap, Request, http::request::Parts};
 use ucrpc_rpc::{
+    __private::{Outgoing, next_outgoing},
     Code, Origin, Status,
     call::{Heading, Reply, ResponseParts},
     codec::CompressType,
     server::{Delivery, NewCall},
-    streaming::Streamed,
     wire::MessageBuf,
 };
 
@@ -132,10 +132,10 @@ async fn stream(
         Ok(())
     };
     let sending = async {
-        while let Some(next) = answer.out.unless_reset(pin!(async { Ok(outflow.next().await) })).await? {
+        while let Some(next) = answer.out.unless_reset(pin!(async { Ok(next_outgoing(&mut outflow).await) })).await? {
             match next {
-                Streamed::Begin(parts) => answer.begin(&parts)?,
-                Streamed::Messages(messages) => answer.send(messages).await?,
+                Outgoing::Begin(parts) => answer.begin(&parts)?,
+                Outgoing::Batch(batch) => answer.send(batch).await?,
             }
         }
         Ok::<_, Status>(())

@@ -72,7 +72,7 @@ fn encoded<C, Req: Message + 'static, Resp>(
     call: Call<C, Streaming<Req>, Resp>,
 ) -> Result<(C, RawRequests, RawCall), Status> {
     let (caller, requests, call) = call.serialize(|_, _| MessageBuf::with_capacity(0, 0))?;
-    Ok((caller, Streaming::poll_fn(batches(requests)), call))
+    Ok((caller, Streaming::from_batches(Streaming::poll_fn(batches(requests))), call))
 }
 
 fn decoded<T: Message + Default + 'static>(

@@ -7,8 +7,9 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use prost::Message;
 use tokio::sync::mpsc;
-use ucrpc_transport::Dispatcher;
+use ucrpc_transport::{Dispatcher, lock::Mutex};
 
+use super::message_batch::MessageBatch;
 use super::sender::{SenderState, StreamSender};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
@@ -63,6 +64,8 @@ pub struct Streaming<T> {
     sender: Option<Arc<SenderState<T>>>,
     /// Set if these are the replies to a call over UCX.
     pub(crate) batches: Option<BatchControl>,
+    /// Set if these are serialized requests, which are copied out of the batches of this stream.
+    pub(super) source: Option<Arc<Mutex<Streaming<MessageBatch>>>>,
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
@@ -91,6 +94,7 @@ impl<T> Streaming<T> {
             slice: TimeSlice::default(),
             sender: None,
             batches: None,
+            source: None,
         }
     }
 

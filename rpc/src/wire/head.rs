@@ -122,7 +122,12 @@ impl MessageBuf {
     /// Serializes `message`. `names` as in [`Self::with_capacity`].
     #[inline]
     pub fn encode<M: Message>(message: &M, names: usize) -> Self {
-        let len = message.encoded_len();
+        Self::encode_with_len(message, message.encoded_len(), names)
+    }
+
+    /// Serializes a message whose `encoded_len` the caller has computed already.
+    #[inline]
+    pub(crate) fn encode_with_len<M: Message>(message: &M, len: usize, names: usize) -> Self {
         if len >= LARGE {
             return Self::gather(len, names, &|gather| message.encode_raw(gather));
         }
