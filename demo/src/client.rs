@@ -38,10 +38,14 @@ pub(crate) fn run(case: Case, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn use_store(address: String, files: Vec<File>) -> Result<Outcome> {
+async fn connect(address: &str) -> Result<StoreClient> {
     let channel = Channel::builder(address).transport(connection_config()).timeout(TIMEOUT).connect().await?;
     channel.connected().await?;
-    let store = StoreClient(channel);
+    Ok(StoreClient(channel))
+}
+
+async fn use_store(address: String, files: Vec<File>) -> Result<Outcome> {
+    let store = connect(&address).await?;
 
     let counts_before = CardCounts::read()?;
     let start = Instant::now();
@@ -58,6 +62,13 @@ async fn use_store(address: String, files: Vec<File>) -> Result<Outcome> {
 
     let mut latencies = Vec::new();
     if counts_before.is_none() && info.fallback_reason.is_none() {
+        // Over shared memory, the server keeps the files in the first connection's buffers. They fill the 64 MiB that a connection
+        // may lend, so each further request on it would be copied once more.
+        drop(store);
+        let store = connect(&address).await?;
+        if store.0.connection_infos().iter().any(|own| own.transport != info.transport) {
+            return Err("the channel for the echoes has got another transport".into());
+        }
         for (_, size) in SIZES {
             time_echoes(&store, size, WARM_UP).await?;
             latencies.push(median_and_p99(time_echoes(&store, size, MEASUREMENT).await?));
