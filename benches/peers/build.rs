@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.bytes(["."]);
     tonic_prost_build::configure().compile_fds_with_config(files, config)?;
 
+    ucrpc_build::compile_protos(&["proto/store.proto"], &["proto"])?;
     ucrpc_build::compile_protos(&["proto/transfer.proto"], &["proto"])?;
     ucrpc_build::compile_protos(&["proto/traffic.proto"], &["proto"])?;
     // tonic's service for real traffic uses the messages that were just generated. Its file has the same name as theirs.

@@ -41,6 +41,7 @@ impl Programs {
         let parts = [
             Self::headline,
             Self::features,
+            Self::large,
             Self::earlier,
             Self::tuned_tcp,
             Self::tuned_shm,
@@ -126,6 +127,41 @@ impl Programs {
                 let row = row.with("volo, multi-thread", goal, self.plain("volo,multi-thread", load));
                 rows.push(row.with("volo, current-thread", None, self.plain("volo,current-thread", load)));
             }
+        }
+        rows
+    }
+
+    /// A sequential program with large attachments and a concurrent server. The floors have pinned threads that spin.
+    fn large(&self) -> Vec<Row> {
+        const MIB: usize = 1 << 20;
+        let ours = |what, size, transport: &str| {
+            self.plain(&format!("store,multi-thread,concurrent,{transport}"), Load { what, size, ..ONE })
+        };
+        let floor = |program, size| Run { program, load: Load { size, ..ONE }, cores: Cores::Two, wait: "spin" };
+
+        let (files, keep) = (|over| ours("files", 0, over), |over| ours("keep", MIB, over));
+        let mut rows = vec![
+            Row::new("large: the demo's files, shared memory", ("ms", " ms"), files("shm")).with(
+                "TCP",
+                0.9,
+                files("tcp"),
+            ),
+            Row::new("large: page faults for each MiB of those files, shared memory", ("faults", ""), files("shm"))
+                .goal(10.0),
+            Row::new("large: storing 48 times 1 MiB, shared memory", ("put_ms", " ms"), keep("shm")).with(
+                "TCP",
+                None,
+                keep("tcp"),
+            ),
+        ];
+        for size in [256 << 10, MIB, 16 * MIB] {
+            let [tcp, shm] = TRANSPORTS.map(|(transport, word)| {
+                let name = format!("large: {} after a small call, {transport}", size_name(size));
+                Row::new(name, P50, ours("mixed", size, word))
+            });
+            rows.push(tcp.with("bare sockets", (size == MIB).then_some(1.2), floor(Program::Sockets("tcp"), size)));
+            let iceoryx2 = floor(Program::Peer(self.peers.clone(), "iceoryx2".to_owned()), size);
+            rows.push(if size <= MIB { shm.with("iceoryx2", None, iceoryx2) } else { shm });
         }
         rows
     }
