@@ -16,6 +16,9 @@
 #include <unistd.h>
 
 #include "cables.h"
+#ifdef CONNECTX
+#include <infiniband/mlx5dv.h>
+#endif
 
 void card_given_back(const void *start, size_t len);
 
@@ -356,6 +359,7 @@ static void a_send_to_a_wrong_lid_fails(void) {
 
 static void a_send_to_an_unconnected_pair_fails(void) {
     open_end(&b);
+    REQUIRE(ibv_modify_qp(b.pair, &(struct ibv_qp_attr){.qp_state = IBV_QPS_INIT}, IBV_QP_STATE) == 0);
     REQUIRE(send_from_a_new_pair(LID) == IBV_WC_RETRY_EXC_ERR);
 }
 
@@ -395,6 +399,80 @@ static void queues_stay_within_the_limit(void) {
     REQUIRE(ibv_create_qp(domain, &wanted));
 }
 
+static void queues_get_the_sizes_of_nvidias_driver(void) {
+    struct ibv_srq_init_attr shared = {.attr.max_wr = 256};
+    REQUIRE(ibv_create_srq(domain, &shared) && shared.attr.max_wr == 511);
+
+    // These are UCX's defaults, with which a send takes 320 bytes of a ring of 128 KiB.
+    struct ibv_qp_init_attr wanted = {.send_cq = a.queue, .recv_cq = a.queue, .cap = {256, 0, 5, 1, 64}, .qp_type = IBV_QPT_RC};
+    REQUIRE(ibv_create_qp(domain, &wanted) && wanted.cap.max_send_wr == 409 && wanted.cap.max_inline_data == 124);
+
+    wanted.cap.max_send_wr = 8192;
+    REQUIRE(!ibv_create_qp(domain, &wanted) && errno == EINVAL);
+    REQUIRE(!ibv_create_cq(domain->context, 0, NULL, NULL, 0) && errno == EINVAL);
+}
+
+// Returns the error of an empty write by `a`.
+static int try_post(int pieces, unsigned flags) {
+    struct ibv_sge empty[2] = {{0}};
+    struct ibv_send_wr request = {.sg_list = empty, .num_sge = pieces, .opcode = IBV_WR_RDMA_WRITE, .send_flags = flags}, *bad;
+    return ibv_post_send(a.pair, &request, &bad);
+}
+
+static void unsignaled_work_fills_a_queue_until_a_later_completion(void) {
+    REQUIRE(try_post(0, IBV_SEND_SIGNALED) == 0);
+    for (int i = 1; i < DEPTH; i++) REQUIRE(try_post(0, 0) == 0);
+    REQUIRE(try_post(0, 0) == ENOMEM);
+
+    REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS && !has_completion(&a));
+    REQUIRE(try_post(0, IBV_SEND_SIGNALED) == 0 && try_post(0, 0) == ENOMEM);
+    REQUIRE(completion_of(&a).status == IBV_WC_SUCCESS && try_post(0, 0) == 0);
+}
+
+static void a_pair_refuses_work_that_it_is_not_ready_or_made_for(void) {
+    REQUIRE(try_post(1, 0) == 0 && try_post(2, 0) == ENOMEM);
+    open_end(&a);
+    struct ibv_recv_wr request = {.sg_list = &(struct ibv_sge){0}, .num_sge = 1}, *bad;
+    REQUIRE(try_post(0, 0) == ENOMEM && ibv_post_recv(a.pair, &request, &bad) == EINVAL);
+}
+
+static void what_is_in_use_cannot_be_destroyed(void) {
+    struct ibv_srq *shared = ibv_create_srq(domain, &(struct ibv_srq_init_attr){.attr.max_wr = 1});
+    struct ibv_qp_init_attr wanted = {.send_cq = b.queue, .recv_cq = b.queue, .srq = shared, .qp_type = IBV_QPT_RC};
+    struct ibv_qp *pair = ibv_create_qp(domain, &wanted);
+    REQUIRE(ibv_destroy_srq(shared) == EBUSY && ibv_destroy_qp(pair) == 0 && ibv_destroy_srq(shared) == 0);
+
+    REQUIRE(ibv_destroy_cq(a.queue) == EBUSY && ibv_destroy_qp(a.pair) == 0);
+    REQUIRE(ibv_destroy_comp_channel(a.channel) == EBUSY && ibv_destroy_cq(a.queue) == 0);
+    REQUIRE(ibv_destroy_comp_channel(a.channel) == 0);
+}
+
+#ifdef CONNECTX
+static void the_driver_does_not_know_how_far_the_program_has_read_a_ring(void) {
+    struct ibv_cq_init_attr_ex queue = {.cqe = DEPTH, .channel = a.channel};
+    a.queue = ibv_cq_ex_to_cq(mlx5dv_create_cq(domain->context, &queue, NULL));
+    struct ibv_qp_init_attr wanted = {.send_cq = a.queue, .recv_cq = a.queue, .cap = {1, 1, 1, 1, 0}, .qp_type = IBV_QPT_RC};
+    a.pair = ibv_create_qp(domain, &wanted);
+    join(&a, b.pair->qp_num, LID);
+
+    struct mlx5dv_qp sends = {0};
+    struct mlx5dv_cq completions = {0};
+    struct mlx5dv_obj objects = {.qp = {a.pair, &sends}, .cq = {a.queue, &completions}};
+    REQUIRE(mlx5dv_init_obj(&objects, MLX5DV_OBJ_QP | MLX5DV_OBJ_CQ) == 0);
+
+    mlx5dv_set_ctrl_seg(sends.sq.buf, 0, MLX5_OPCODE_NOP, 0, a.pair->qp_num, MLX5_WQE_CTRL_CQ_UPDATE, 1, 0, 0);
+    __atomic_store_n(&sends.dbrec[MLX5_SND_DBR], htobe32(1), __ATOMIC_SEQ_CST);
+    *(volatile uint64_t *)sends.bf.reg = 1;
+    while (((volatile struct mlx5_cqe64 *)completions.buf)->op_own >> 4 == MLX5_CQE_INVALID) sched_yield();
+    completions.dbrec[0] = htobe32(1);
+
+    for (int i = 0; i < 5; i++) {
+        ibv_req_notify_cq(a.queue, 0);
+        await_event(&a);
+    }
+}
+#endif
+
 #define CASE(name) {#name, name}
 static const struct {
     const char *name;
@@ -427,6 +505,13 @@ static const struct {
     CASE(a_pair_skips_no_state),
     CASE(a_seventeenth_read_holds_up_a_send),
     CASE(queues_stay_within_the_limit),
+    CASE(queues_get_the_sizes_of_nvidias_driver),
+    CASE(unsignaled_work_fills_a_queue_until_a_later_completion),
+    CASE(a_pair_refuses_work_that_it_is_not_ready_or_made_for),
+    CASE(what_is_in_use_cannot_be_destroyed),
+#ifdef CONNECTX
+    CASE(the_driver_does_not_know_how_far_the_program_has_read_a_ring),
+#endif
 };
 
 static void set_number(const char *name, int number) {

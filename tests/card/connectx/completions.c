@@ -17,7 +17,10 @@ static void fire(struct completion_ring *ring) {
 }
 
 // Unlike on the plain card, a completion that the program has not read raises the event at once.
-void arm_ring(struct completion_ring *ring, enum arming_mode mode, uint32_t consumed) {
+void arm_ring(struct completion_ring *ring, enum arming_mode mode, uint32_t events, uint32_t consumed) {
+    // Two bits count the events. A request from before the last one is void.
+    if ((events ^ ring->events) & 3) return;
+
     // The program counts with 24 bits.
     uint32_t unread = (ring->produced - consumed) & 0xffffff;
     uint32_t ignored = mode == ARMED_FOR_ALL ? 0 : ring->produced - ring->last_solicited;
@@ -29,10 +32,7 @@ void take_arming(struct completion_ring *ring) {
     _Atomic uint32_t *record = &ring->memory.record[ARMING_RECORD];
     if (*record == NO_ARMING) return;
     uint32_t request = be32toh(atomic_exchange(record, NO_ARMING));
-
-    // Two bits count the events that the program has seen. A request from before the last one is void.
-    if ((request >> 28 & 3) != (ring->events & 3)) return;
-    arm_ring(ring, request & MLX5_CQ_DB_REQ_NOT_SOL ? ARMED_FOR_SOLICITED : ARMED_FOR_ALL, request);
+    arm_ring(ring, request & MLX5_CQ_DB_REQ_NOT_SOL ? ARMED_FOR_SOLICITED : ARMED_FOR_ALL, request >> 28, request);
 }
 
 static uint8_t syndrome_of(enum ibv_wc_status status) {

@@ -83,7 +83,6 @@ static uint32_t create_qp(struct mlx5dv_devx_obj *object, const void *command) {
     };
     struct ibv_qp_init_attr wanted = queues_of(command);
     wanted.qp_type = IBV_QPT_RC;
-    wanted.cap = (struct ibv_qp_cap){.max_send_wr = memory.len, .max_inline_data = UINT32_MAX};
     object->domain.handle = get(command, QP_PD);
 
     struct ibv_qp *plain = create_pair(&object->domain, &wanted, 0);
@@ -123,22 +122,26 @@ EXPORT struct mlx5dv_devx_obj *mlx5dv_devx_obj_create(struct ibv_context *contex
 }
 
 EXPORT int mlx5dv_devx_obj_destroy(struct mlx5dv_devx_obj *object) {
+    int error = 0;
     switch (object->made_by) {
-    case CREATE_CQ: ibv_destroy_cq(object->completions->plain); break;
-    case CREATE_RMP: ibv_destroy_srq(object->receives); break;
-    case CREATE_QP: ibv_destroy_qp(object->pair->plain); break;
+    case CREATE_CQ: error = ibv_destroy_cq(object->completions->plain); break;
+    case CREATE_RMP: error = ibv_destroy_srq(object->receives); break;
+    case CREATE_QP: error = ibv_destroy_qp(object->pair->plain); break;
     default:
         firmware_command(object->context);
         end_key(object->key);
     }
-    free(object);
-    return 0;
+    if (!error) free(object);
+    return error;
 }
 
-// Each kind of object has only one event: a completion, or the failure of a pair.
+// The card has one event for each kind of object: a completion, or that a failed pair has taken its last receive buffer.
 EXPORT int mlx5dv_devx_subscribe_devx_event(struct mlx5dv_devx_event_channel *channel, struct mlx5dv_devx_obj *object,
                                             uint16_t events_size, uint16_t events[], uint64_t cookie) {
+    enum { COMPLETION = 0, LAST_BUFFER = 0x13 };
     if (!object || (object->made_by != CREATE_QP && object->made_by != CREATE_CQ)) return errno = EOPNOTSUPP;
+    uint16_t event = object->made_by == CREATE_QP ? LAST_BUFFER : COMPLETION;
+    if (events_size != sizeof event || events[0] != event) return errno = EOPNOTSUPP;
 
     lock_engine();
     subscribe(object->made_by == CREATE_QP ? &object->pair->subscription : &object->completions->subscription, channel, cookie);

@@ -18,14 +18,21 @@ static struct ring_memory allocate_ring(uint32_t len, uint32_t stride, size_t mo
 
 EXPORT struct ibv_cq_ex *mlx5dv_create_cq(struct ibv_context *context, struct ibv_cq_init_attr_ex *wanted,
                                           struct mlx5dv_cq_init_attr *direct) {
-    size_t len = ring_len(wanted->cqe + 1), stride = direct && direct->cqe_size ? direct->cqe_size : COMPLETION_BYTES;
+    bool has_size = direct && direct->comp_mask & MLX5DV_CQ_INIT_ATTR_MASK_CQE_SIZE;
+    size_t len = ring_len((size_t)wanted->cqe + 1), stride = has_size ? direct->cqe_size : COMPLETION_BYTES;
+    if (!wanted->cqe || wanted->cqe > MOST_COMPLETIONS) return refuse(EINVAL);
+    if (stride != COMPLETION_BYTES && stride != 2 * COMPLETION_BYTES) return refuse(EINVAL);
+
     struct ibv_cq *handle = create_completion_queue(context, len - 1, wanted->channel, len * stride);
     if (!handle) return NULL;
     handle->cq_context = wanted->cq_context;
     firmware_command(context);
 
+    struct ring_memory memory = allocate_ring(len, stride, 0);
+    for (size_t i = 1; i <= len; i++) ((struct mlx5_cqe64 *)(memory.entries + i * stride) - 1)->op_own = MLX5_CQE_INVALID << 4;
+
     lock_engine();
-    add_completion_ring(context, allocate_ring(len, stride, 0))->handle = handle;
+    add_completion_ring(context, memory)->handle = handle;
     unlock_engine();
     return (struct ibv_cq_ex *)handle;
 }
@@ -38,11 +45,11 @@ EXPORT struct ibv_qp *ibv_create_qp(struct ibv_pd *domain, struct ibv_qp_init_at
     unlock_engine();
     if (!sent || !received) return create_plain_pair(domain, wanted);
 
-    struct pair_size size = size_pair(wanted);
+    struct pair_size size;
+    if (!size_pair(wanted, &size)) return NULL;
     struct ibv_qp_init_attr behind = *wanted;
     behind.send_cq = sent->plain;
     behind.recv_cq = received->plain;
-    behind.cap = (struct ibv_qp_cap){.max_send_wr = size.blocks, .max_recv_wr = size.receives, .max_inline_data = UINT32_MAX};
     struct ibv_qp *plain = create_pair(domain, &behind, size.bytes);
     if (!plain) return NULL;
 
@@ -68,12 +75,12 @@ static void describe_pair(struct ibv_qp *plain, struct mlx5dv_qp *out) {
     struct pair_rings *pair = pair_rings_numbered(plain->qp_num);
     if (!pair) {
         // UCX makes such a pair only to learn how many blocks a send takes.
-        struct ibv_qp_init_attr made = {.cap = ((struct pair *)plain)->capacity, .qp_type = plain->qp_type};
-        out->sq = (__typeof__(out->sq)){NULL, size_pair(&made).blocks, BLOCK_BYTES};
+        out->sq = (__typeof__(out->sq)){NULL, ((struct pair *)plain)->blocks, BLOCK_BYTES};
         return;
     }
 
     struct ring_memory sends = pair->sends, receives = pair->own_receives.memory;
+    out->comp_mask = 0;
     out->dbrec = (void *)sends.record;
     out->sq = (__typeof__(out->sq)){sends.entries, sends.len, sends.stride};
     out->rq = (__typeof__(out->rq)){receives.entries, receives.len, receives.stride};
@@ -97,16 +104,21 @@ static bool describe_completions(struct ibv_cq *handle, struct mlx5dv_cq *out) {
 
 // Only this call tells a shared queue of rc_mlx5 from one of rc_verbs, so it gets its ring here.
 static void describe_receives(struct ibv_srq *plain, struct mlx5dv_srq *out) {
-    uint32_t len = ((struct shared_receive_queue *)plain)->queue.capacity;
-    if (!receive_ring_numbered(plain->handle)) add_receive_ring(plain, allocate_ring(len, SHARED_RECEIVE_BYTES, 0), true);
+    if (!receive_ring_numbered(plain->handle)) {
+        // Only the driver keeps an entry free. The queue is still empty.
+        struct receive_queue *queue = &((struct shared_receive_queue *)plain)->queue;
+        free(queue->buffers);
+        queue->buffers = allocate(++queue->capacity * sizeof *queue->buffers);
+        add_receive_ring(plain, allocate_ring(queue->capacity, SHARED_RECEIVE_BYTES, 0), true);
+    }
 
     struct ring_memory memory = receive_ring_numbered(plain->handle)->memory;
     *out = (struct mlx5dv_srq){
         .buf = memory.entries,
         .dbrec = (void *)memory.record,
         .stride = memory.stride,
-        .tail = len - 1,
-        .comp_mask = out->comp_mask,
+        .tail = memory.len - 1,
+        .comp_mask = out->comp_mask & MLX5DV_SRQ_MASK_SRQN,
         .srqn = plain->handle,
     };
 }

@@ -72,6 +72,10 @@ void raise_event(struct subscription *subscription) {
 EXPORT ssize_t mlx5dv_devx_get_event(struct mlx5dv_devx_event_channel *devx, struct mlx5dv_devx_async_event_hdr *event,
                                      size_t len) {
     struct event_channel *channel = (struct event_channel *)devx;
+    if (len < sizeof event->cookie) {
+        errno = EINVAL;
+        return -1;
+    }
     if (eventfd_read(devx->fd, &(eventfd_t){0})) return -1;
     count(channel->card->counts, EVENTS, 1);
 

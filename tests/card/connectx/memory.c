@@ -24,9 +24,11 @@ struct ibv_sge piece_of(const struct mlx5_wqe_data_seg *segment) {
 }
 
 struct ibv_dm *allocate_device_memory(struct ibv_context *context, struct ibv_alloc_dm_attr *wanted) {
+    if (wanted->length > DEVICE_MEMORY_BYTES || wanted->comp_mask) return refuse(EINVAL);
     firmware_command(context);
     struct device_memory *memory = allocate(sizeof *memory + wanted->length);
     memory->verbs.context = context;
+    memory->len = wanted->length;
     return &memory->verbs;
 }
 
@@ -39,6 +41,10 @@ int free_device_memory(struct ibv_dm *memory) {
 // Its addresses begin at 0.
 struct ibv_mr *register_device_memory(struct ibv_pd *domain, struct ibv_dm *memory, uint64_t offset, size_t len,
                                       unsigned access) {
+    unsigned allowed = IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE | IBV_ACCESS_REMOTE_READ | IBV_ACCESS_REMOTE_ATOMIC |
+                       IBV_ACCESS_ZERO_BASED | IBV_ACCESS_OPTIONAL_RANGE;
+    if (access & ~allowed || offset + len > ((struct device_memory *)memory)->len) return refuse(EINVAL);
+
     firmware_command(domain->context);
     uint64_t start = (uintptr_t)((struct device_memory *)memory)->bytes + offset;
     struct grant grant = {.domain = domain->handle, .access = access, .start = start, .len = len, .shift = start};

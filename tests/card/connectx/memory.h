@@ -10,8 +10,10 @@ struct ibv_sge resolve(struct ibv_sge memory);
 struct ibv_sge piece_of(const struct mlx5_wqe_data_seg *segment);
 
 // UCX sends from the device's memory what is a little too long to be inline.
+enum { DEVICE_MEMORY_BYTES = 128 << 10 };
 struct device_memory {
     struct ibv_dm verbs;
+    size_t len;
     _Alignas(16) char bytes[];
 };
 

@@ -29,6 +29,13 @@ void add_receive_ring(struct ibv_srq *plain, struct ring_memory memory, bool is_
 struct pair_rings *add_pair_rings(struct ibv_qp *plain, struct ring_memory sends) {
     struct pair_rings *pair = allocate(sizeof *pair);
     *pair = (struct pair_rings){.sends = sends, .plain = plain};
+    // No driver checks the work of a ring. The plain pair gets at most one post for each block.
+    struct pair *behind = (struct pair *)plain;
+    behind->takes_sends = true;
+    behind->capacity.max_send_wr = sends.len;
+    behind->capacity.max_send_sge = MOST_SEND_PIECES;
+    behind->capacity.max_inline_data = UINT32_MAX;
+
     pair->receives = plain->srq ? receive_ring_numbered(plain->srq->handle) : &pair->own_receives;
     LIST_INSERT_HEAD(&all_pair_rings, pair, link);
     return pairs_by_number[plain->qp_num] = pair;
@@ -57,6 +64,10 @@ struct pair_rings *pair_rings_numbered(uint32_t number) {
 EXPORT int ibv_destroy_cq(struct ibv_cq *queue) {
     lock_engine();
     struct completion_ring *ring = completion_ring_numbered(queue->handle);
+    unlock_engine();
+    if ((ring && await_unused(ring->plain)) || await_unused(queue)) return EBUSY;
+
+    lock_engine();
     if (ring) {
         LIST_REMOVE(ring, link);
         unsubscribe(&ring->subscription);
@@ -72,6 +83,8 @@ EXPORT int ibv_destroy_cq(struct ibv_cq *queue) {
 }
 
 EXPORT int ibv_destroy_srq(struct ibv_srq *queue) {
+    if (is_in_use(queue)) return errno = EBUSY;
+
     lock_engine();
     struct receive_ring *ring = receive_ring_numbered(queue->handle);
     if (ring) {

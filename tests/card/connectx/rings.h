@@ -115,8 +115,8 @@ void finish_receive(struct completion_ring *ring, struct pair_rings *pair, const
 
 // Adds an entry, whose kind is one of MLX5_CQE_*. If `scattered` is not NULL, the data moves from there into the entry.
 void complete(struct completion_ring *ring, struct mlx5_cqe64 entry, int kind, const struct ibv_wc *done, void *scattered);
-// `consumed` is the number of entries that the program has read.
-void arm_ring(struct completion_ring *ring, enum arming_mode mode, uint32_t consumed);
+// The program says how many of the ring's events it has seen, and how many of its entries it has read.
+void arm_ring(struct completion_ring *ring, enum arming_mode mode, uint32_t events, uint32_t consumed);
 // Arms the ring if its doorbell record asks for that.
 void take_arming(struct completion_ring *ring);
 // The engine leaves this in the record when it has taken the request.

@@ -1,5 +1,6 @@
 // Completion queues. They store nothing: a poll finds its completions in the send queues and in the lanes.
 #include <stdlib.h>
+#include <unistd.h>
 
 #include "lane.h"
 #include "objects.h"
@@ -21,8 +22,11 @@ struct ibv_cq *create_completion_queue(struct ibv_context *context, int size, st
 
 EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void *user, struct ibv_comp_channel *channel,
                                     int vector) {
+    if (size <= 0 || size > MOST_COMPLETIONS) return refuse(EINVAL);
+
     firmware_command(context);
-    struct ibv_cq *queue = create_completion_queue(context, size, channel, ring_len(size + 1) * COMPLETION_BYTES);
+    size_t len = ring_len(size + 1);
+    struct ibv_cq *queue = create_completion_queue(context, len - 1, channel, len * COMPLETION_BYTES);
     if (queue) queue->cq_context = user;
     return queue;
 }
@@ -40,7 +44,15 @@ void destroy_completion_queue(struct ibv_cq *verbs) {
     free(queue);
 }
 
+int await_unused(struct ibv_cq *verbs) {
+    struct completion_queue *queue = (struct completion_queue *)verbs;
+    if (queue->pairs) return errno = EBUSY;
+    while (queue->events_acknowledged != queue->events_taken) usleep(1000);
+    return 0;
+}
+
 DEFAULT int ibv_destroy_cq(struct ibv_cq *queue) {
+    if (await_unused(queue)) return EBUSY;
     firmware_command(queue->context);
     destroy_completion_queue(queue);
     return 0;
