@@ -12,6 +12,7 @@ mod cable;
 mod checks;
 mod costs;
 mod counts;
+mod devx;
 mod flushes;
 mod hosts;
 mod keys;
@@ -45,6 +46,7 @@ fn trials() -> Vec<Trial> {
         bulk::trials(),
         checks::trials(),
         costs::trials(),
+        devx::trials(),
         flushes::trials(),
         hosts::trials(),
         keys::trials(),
@@ -69,6 +71,7 @@ fn run(group: &str, case: &str) {
         "blocks" => runtime.block_on(blocks::run(case)),
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
+        "devx" => runtime.block_on(devx::run(case)),
         "flushes" => runtime.block_on(flushes::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
         "keys" => runtime.block_on(keys::run(case)),

@@ -39,6 +39,27 @@ fn a_good_address_is_accepted_only_if_complete() {
 }
 
 #[test]
+fn rc_mlx5_is_ranked_between_rc_verbs_and_ud_once() {
+    let named = |name: u16| {
+        let mut bytes = small(&[1; 3], &[2]);
+        bytes[9 + 2 + 3..][..2].copy_from_slice(&name.to_le_bytes());
+        Figures { overhead: 40e-9, bandwidth: 1e10, latency: 600e-9 }.write(&mut bytes[9 + 2 + 3 + 2..]);
+        bytes
+    };
+    let changed = prefer_verbs(&named(RC_MLX5));
+    let figures = parse(&changed).expect("an address").entries[0].figures.expect("version 1");
+
+    // The nanoseconds in UCX's scores for reads and for messages. They are 675 and 750 for `rc_verbs`, and 790 for messages over UD.
+    let read = (600e-9 + figures.latency) / 2.0 + 40e-9;
+    assert_eq!([read, read + figures.overhead].map(|time| (time * 1e9).round() as u32), [685, 760]);
+
+    assert_ne!(prefer_verbs(&named(DC)), named(DC));
+    for same in [changed.clone(), named(POSIX), named(RC_MLX5)[..30].to_vec()] {
+        assert_eq!(prefer_verbs(&same), same);
+    }
+}
+
+#[test]
 fn no_address_is_accepted_if_our_own_has_an_unknown_format() {
     let checker = Checker::new(&[0; 40], Lanes::All);
     assert_eq!(checker.check(&tcp()).expect_err("unknown").kind(), ErrorKind::Unreachable);
