@@ -26,6 +26,7 @@ use crate::{
 const SMALL: &str = "a_client_with_two_cards_stays_small_and_its_later_server_gets_long_queues";
 const USUAL: &str = "no_sender_waits_for_a_busy_client_with_default_settings";
 const SHORT: &str = "even_three_senders_wait_for_a_busy_client_with_short_queues_and_lose_nothing";
+const FITS: &str = "a_receive_queue_pins_no_more_buffers_than_its_length";
 const LENGTHS: &str = "calls_of_one_length_never_stall_a_send_queue";
 
 /// With each of these, UCX alone would let unsignaled sends fill a queue pair.
@@ -43,7 +44,8 @@ const ANSWER: usize = 6 << 10;
 pub fn trials() -> Vec<Trial> {
     let tuned = SETTINGS.chunks(1).map(|one| child::trial(format!("queues/{LENGTHS}_with_{}", one[0].0), one));
     let plain = [SMALL, USUAL, SHORT, LENGTHS].map(|case| child::trial(format!("queues/{case}"), &[]));
-    plain.into_iter().chain(tuned).collect()
+    let fits = child::trial(format!("queues/{FITS}"), &[("UCX_TLS", "rc_v")]);
+    plain.into_iter().chain(tuned).chain([fits]).collect()
 }
 
 pub async fn run(case: &str) {
@@ -54,6 +56,7 @@ pub async fn run(case: &str) {
         }
         USUAL => assert_eq!(burst(DispatcherConfig::default(), SERVERS).await, 0),
         SHORT => assert!(burst(short(), 3).await > 0),
+        FITS => pin_long_queues().await,
         _ if case.starts_with(LENGTHS) => repeat_each_length().await,
         "dial-and-listen" => dial_and_listen().await,
         "serve" => serve().await,
@@ -137,6 +140,14 @@ async fn repeat_each_length() {
         }
     }
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
+}
+
+/// A worker reserves 79 MiB for them. Another 4,096 buffers would take 38 MiB.
+async fn pin_long_queues() {
+    let (_server, client) = store::start(&[], PATIENCE / 2).await;
+    client.echo(request("")).await.expect("a call");
+    let pinned = Counts::of(std::process::id()).get("pinned_bytes");
+    assert!(store::path(&client).contains("rc_verbs") && pinned < 90 * MIB, "{pinned} bytes are pinned");
 }
 
 async fn dial_and_listen() {
