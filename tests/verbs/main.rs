@@ -18,6 +18,7 @@ mod hosts;
 mod keys;
 mod late;
 mod paths;
+mod plain_ucx;
 mod queues;
 mod silent;
 mod stalls;
@@ -52,6 +53,7 @@ fn trials() -> Vec<Trial> {
         keys::trials(),
         late::trials(),
         paths::trials(),
+        plain_ucx::trials(),
         queues::trials(),
         silent::trials(),
         stalls::trials(),
@@ -79,6 +81,7 @@ fn run(group: &str, case: &str) {
         "paths" => paths::run(case),
         "paths-client" => runtime.block_on(paths::run_client(case)),
         "paths-server" => runtime.block_on(paths::serve()),
+        "plain-ucx" => runtime.block_on(plain_ucx::run(case)),
         "queues" => runtime.block_on(queues::run(case)),
         "stalls" => stalls::run(),
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
