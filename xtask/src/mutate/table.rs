@@ -83,10 +83,17 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "hidden-failures",
-        file: "transport/src/ucx/context.rs",
-        from: "resource.transport == \"rc_mlx5\"",
-        to: "resource.transport.is_empty()",
-        test: verbs!("card --connectx", "flushes/"),
+        file: "transport/src/ucx/endpoint.rs",
+        from: "misses_events.set(true)",
+        to: "misses_events.set(false)",
+        test: verbs!("card --connectx", "_without_devx"),
+    },
+    Mutation {
+        name: "stale-arming",
+        file: "transport/src/ucx/devx.rs",
+        from: "&& !makes_completion_queues",
+        to: "&& makes_completion_queues",
+        test: verbs!("card --connectx", "devx/ucx_"),
     },
     Mutation {
         name: "overtaking-end",
