@@ -39,4 +39,5 @@ pub use wire::fuzz;
 #[doc(hidden)]
 pub mod __private {
     pub use crate::groups::{Gate, insert_with_gate};
+    pub use crate::leader::unordered_leader;
 }

@@ -1,6 +1,7 @@
 //! The calling side: openraft's network traits on channels that all groups share.
 //!
-//! Raft tolerates duplicates, so all calls but snapshots are repeatable. Only such calls move to TCP if a transfer over RDMA is stuck.
+//! Raft tolerates duplicates in any order, so all calls but snapshots are repeatable, and get a second attempt. Only such calls move to TCP
+//! if a transfer over RDMA is stuck.
 
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex};
@@ -24,6 +25,7 @@ use ucrpc::raw::client::Call;
 use ucrpc::{Bytes, Channel, ChannelBuilder, Status, Streaming};
 
 use crate::codec::{Codec, Postcard};
+use crate::leader::Resend;
 use crate::pacing::piggyback_commits;
 use crate::snapshot::{SnapshotData, stall_timeout, stalled};
 use crate::wire::{self, Append, Appends, Header, RaftClient, Reply, Request};
@@ -102,8 +104,12 @@ impl<C: RaftTypeConfig> Peers<C> {
         if let Some(peer) = known.iter().find(|peer| peer.node == *node) {
             return Ok(peer.channels.clone());
         }
-        let open = || crate::leader::open((self.dial)(node)).map(RaftClient::new);
-        let channels = Arc::new(Channels { control: open()?, entries: open()?, snapshots: open()? });
+        let open = |resend| crate::leader::open((self.dial)(node), resend).map(RaftClient::new);
+        let channels = Arc::new(Channels {
+            control: open(Resend::Once)?,
+            entries: open(Resend::Once)?,
+            snapshots: open(Resend::Never)?,
+        });
         known.push(Known { node: node.clone(), channels: channels.clone(), used: now });
         Ok(channels)
     }

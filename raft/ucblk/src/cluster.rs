@@ -8,6 +8,7 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use ucrpc::{Address, Backoff, Code, Status};
+use ucrpc_openraft::__private::unordered_leader;
 use ucrpc_openraft::Leader;
 
 use crate::access::Access;
@@ -131,7 +132,9 @@ impl Cluster {
 
         let volume = VolumeId { volume: found.volume.id };
         let probe = move |channel| VolumeClient::new(channel).inspect(volume).into_future();
-        Ok(VolumeClient::new(Leader::new(addresses, move |address| access.dial(address))?.with_probe(probe)))
+        // Writes have numbers, so a late copy of one has no effect.
+        let leader = unordered_leader(addresses, move |address| access.dial(address))?;
+        Ok(VolumeClient::new(leader.with_probe(probe)))
     }
 }
 

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError, RaftError};
+use testkit::relay::{Pass, Relay};
 use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::raw::client::RawCall;
 use ucrpc::{Bytes, CallContext, Channel, ClientInterceptor, Code, Server, ServerBuilder, Status};
+use ucrpc_openraft::__private::unordered_leader;
 use ucrpc_openraft::{Leader, not_leader, redirect_read, redirect_write};
 
 use crate::bed::{PATIENCE, TCP, assert_says, noise};
@@ -196,6 +198,27 @@ async fn a_call_whose_connection_is_cut_is_not_sent_again() {
     let status = result.unwrap_err();
     assert!(status.is_retryable() && !status.did_not_run(), "{status}");
     assert_eq!((old.calls(), new.calls()), (1, 0));
+}
+
+/// A channel that sends a call again after a broken connection also does that when a transfer over RDMA is stuck, in any order.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_channels_of_an_unordered_leader_send_a_call_again() {
+    for is_unordered in [false, true] {
+        let (old, new) = (Mock::new(Role::Leads), Mock::new(Role::Leads));
+        let script = old.script.clone();
+        let relay = Relay::start(&old.address, move |link| {
+            let is_first = link.number == 0;
+            let has_run = || !script.calls.lock().unwrap().is_empty();
+            link.forward_through(|_| Pass::All, |_| if is_first && has_run() { Pass::ThenCut(0) } else { Pass::All });
+        });
+
+        let (addresses, dial) = ([relay.address(), &new.address], |address: &str| Channel::builder(address));
+        let leader = if is_unordered { unordered_leader(addresses, dial) } else { Leader::new(addresses, dial) };
+        // On a busy machine, a probe that succeeds could move the call first.
+        let leader = leader.unwrap().with_probe(|_| std::future::pending::<Result<(), Status>>());
+        RegisterClient::new(leader).read(Empty {}).timeout(PATIENCE).await.unwrap();
+        assert_eq!((old.calls(), new.calls()), if is_unordered { (2, 0) } else { (1, 1) });
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,10 @@
 //! A cluster and its export over RDMA, on the simulated card of `tests/card`. It needs qemu-io, and the UCX that `cargo xtask test raft` installs.
 
 use std::process::Command;
+use std::time::Instant;
 
 use testkit::process::Process;
+use ucblk::cluster::PATIENCE;
 
 use crate::bed::{Bed, eventually, output, shell, spawn};
 
@@ -40,6 +42,7 @@ pub async fn writes_survive_a_killed_leader_and_pulled_cables(model: &str) {
 
     let (is_ok, text) = output(command).await;
     assert!(is_ok, "{text}");
+    print!("{text}");
 }
 
 pub async fn run() {
@@ -58,8 +61,11 @@ pub async fn run() {
     bed.start(&[first]).await;
 
     reads_over_rdma(&export).await;
+    let pulled = Instant::now();
     pull_cable(&export);
     verifies(&bed, &mut guest).await;
+    println!("the guest has finished two rounds {:.1?} after the export's cable was pulled", pulled.elapsed());
+    assert!(pulled.elapsed() < PATIENCE, "the export has left RDMA only at the timeout of its calls");
 
     let leader = bed.leader().await;
     reads_over_rdma(&bed.nodes[&bed.others(leader)[0]]).await;
