@@ -223,9 +223,11 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
     let has_quorum = has_quorum(found);
     let mut is_well = true;
     let row = |address: &str, info: &ReplicaInfo, note: String| {
-        let (role, term, applied) =
-            (info.role().as_str_name().to_lowercase(), info.term.to_string(), info.applied.to_string());
-        [name.clone(), address.to_owned(), role, term, applied, size(info.image_bytes), size(info.log_bytes), note]
+        // A replica that could not be opened knows neither its members nor these figures.
+        let is_known = info.role() != Role::Failed || info.members.is_some();
+        let figures = [info.term.to_string(), info.applied.to_string(), size(info.image_bytes), size(info.log_bytes)];
+        let [term, applied, image, log] = figures.map(|figure| if is_known { figure } else { "-".to_owned() });
+        [name.clone(), address.to_owned(), info.role().as_str_name().to_lowercase(), term, applied, image, log, note]
     };
     for (address, _, info) in &found.replicas {
         let is_member = members.members.iter().any(|member| member.replica == info.replica);

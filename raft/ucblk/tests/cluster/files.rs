@@ -63,7 +63,9 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
         bed.sh(&format!("rm -r {at}; cp -a whole {at}; cd {at}; {damage}")).await;
         let before = fingerprint(&bed, &folder).await;
         bed.start(&[0]).await;
-        bed.refuses("status", why).await;
+        let report = bed.refuses("status", why).await;
+        let words: Vec<_> = report.split_whitespace().collect();
+        assert!(words.join(" ").contains(" failed - - - - "), "{report}");
         write(&disk, 9, 9).await.unwrap();
         assert!(bed.log(0).contains(why), "{damage}");
         assert_eq!(fingerprint(&bed, &folder).await, before, "{damage}");
