@@ -69,6 +69,7 @@ fn with_release(release: &'static str) -> Vec<Trial> {
             rot::first_checksums_need_another_replicas_word,
         ]),
         "768573b6" => long.extend(cases![rot::hashes_replace_crcs_among_older_nodes]),
+        "d623b8df" => short.extend(cases![pools::logs_recover_from_a_failed_sync_of_the_release(release)]),
         _ => {}
     }
 
@@ -159,12 +160,12 @@ fn main() -> ExitCode {
         sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
         pools::replicas_start_again_and_keep_answered_writes_after_all_pools_were_full,
-        pools::logs_recover_after_the_pages_of_a_failed_sync_were_evicted,
+        pools::a_volume_goes_on_after_a_failed_sync_while_a_node_is_down("256M"),
+        pools::logs_recover_if_their_nodes_die_at_a_failed_sync,
         pools::a_transfer_into_a_full_pool_is_repeated(false),
         pools::a_transfer_into_a_full_pool_is_repeated(true),
         pools::parts_of_blocks_survive_the_failed_sync_of_all_images(true),
         pools::verify_and_the_scrub_read_the_disk,
-        pools::a_log_is_written_again_where_only_the_cache_has_it,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
         syncs::status_notices_a_dead_disk_below_a_quiet_volume,
@@ -191,6 +192,7 @@ fn main() -> ExitCode {
             commands::many_volumes_share_three_connections(100),
             transfers::many_images_arrive_one_at_a_time(12),
             pools::parts_of_blocks_survive_the_failed_sync_of_all_images(false),
+            pools::a_volume_goes_on_after_a_failed_sync_while_a_node_is_down("1M"),
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
             transfers::a_busy_volume_needs_one_transfer,

@@ -4,7 +4,6 @@
 //! succeeds, its sync fails once, and the page cache keeps data that the disk lacks. Only a remount shows that.
 
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::time::Duration;
 
 use ucblk::disk::OpenVolume;
@@ -68,9 +67,41 @@ pub async fn extend(bed: &Bed, node: usize) {
     bed.sh(&limit_requests(node, "$(cat max_hw_sectors_kb)")).await;
 }
 
-/// Drops the clean pages of a node's replicas, as a lack of memory would. Files may vanish meanwhile.
+/// Does to the files of a node's replicas what Linux does by itself: it writes their pages back, which may fail, and evicts them when
+/// it needs memory. A node that runs is paused meanwhile, so that it brings no page back.
 pub async fn evict(bed: &Bed, node: usize) {
-    bed.sh(&format!("find node{node}/volumes -type f -exec dd if={{}} iflag=nocache count=0 ';' || :")).await;
+    let process = bed.nodes.get(&node);
+    process.inspect(|process| process.pause());
+
+    let each_file = format!("find node{node}/volumes -type f -exec");
+    let cached_pages = async || {
+        let counts = bed.sh(&format!("{each_file} fincore --noheadings --output PAGES {{}} +")).await;
+        counts.split_whitespace().map(|count| count.parse::<u64>().unwrap()).sum::<u64>()
+    };
+    assert!(cached_pages().await > 0, "node {node} has no page to evict");
+    eventually("all pages have gone", async || {
+        bed.sh(&format!("{each_file} sync {{}} + || :; {each_file} dd if={{}} iflag=nocache count=0 ';'")).await;
+        (cached_pages().await == 0).then_some(())
+    })
+    .await;
+
+    process.inspect(|process| process.resume());
+}
+
+/// Writes 256 KiB at `offset` until a sync fails in the full pool of `node`, evicts that node's pages, and extends its pool. It returns
+/// when the last write is answered.
+pub async fn fail_a_sync(bed: &Bed, node: usize, disk: &OpenVolume, offset: u64) {
+    let writes = async {
+        while !has_stopped(bed, node) {
+            disk.write(offset, filled(1, 1 << 18)).await.unwrap();
+        }
+    };
+    let outage = async {
+        eventually("a sync fails", async || has_stopped(bed, node).then_some(())).await;
+        evict(bed, node).await;
+        extend(bed, node).await;
+    };
+    tokio::join!(writes, outage);
 }
 
 /// Kills the nodes that run, and starts the members with empty page caches.
@@ -83,6 +114,11 @@ pub async fn remount(bed: &mut Bed) {
         bed.sh(&format!("mount -o loop pool{node}/disk node{node}")).await;
     }
     bed.start_all().await;
+}
+
+/// Returns true if the node has ever logged that its replica of `v` stops, or that one cannot be opened.
+fn has_stopped(bed: &Bed, node: usize) -> bool {
+    ["the replica of v stops", "a replica stays unused"].iter().any(|text| bed.log(node).contains(text))
 }
 
 async fn has_failed(bed: &Bed, node: usize) -> bool {
@@ -115,41 +151,94 @@ pub async fn replicas_start_again_and_keep_answered_writes_after_all_pools_were_
     assert_eq!((read(&disk, 0).await.unwrap(), read(&disk, 20).await.unwrap()), (3, 2));
 }
 
-/// Linux may evict the pages of a failed sync at any time. Node 0 loses one in the middle of a record, and the others lose all.
-pub async fn logs_recover_after_the_pages_of_a_failed_sync_were_evicted() {
-    let mut bed = Bed::new("tcp", "--election-timeout 500");
-    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+/// The two other replicas have every answered write, so they go on alone. With `--checkpoint 1M`, the failed write fills a file of the log.
+pub async fn a_volume_goes_on_after_a_failed_sync_while_a_node_is_down(checkpoint: &str) {
+    let [whole, failing, down] = [0, 1, 2];
+    let mut bed = Bed::new("tcp", &format!("--election-timeout 500 --checkpoint {checkpoint}"));
+    let _mounts = on_thin_disks(&bed, &[whole, failing]).await;
     bed = bed.with_volume("1M").await;
     let disk = bed.open().await.with_time_limit(Some(OUTAGE_LIMIT));
-    write(&disk, 0, 1).await.unwrap();
+    bed.becomes_well().await;
+    bed.kill(down);
+    write(&disk, 0, 2).await.unwrap();
+
+    fill(&bed, failing).await;
+    fail_a_sync(&bed, failing, &disk, BLOCK).await;
+    write(&disk, 100, 3).await.unwrap();
+    assert!(!bed.log(failing).contains("torn"));
+
+    // Only the disk that has failed has these writes now.
+    bed.kill(whole);
+    bed.kill(failing);
+    evict(&bed, failing).await;
+    bed.start(&[failing, down]).await;
+    for (block, value) in [(0, 2), (1, 1), (100, 3)] {
+        assert_eq!(read(&disk, block).await.unwrap(), value);
+    }
+}
+
+/// Each node is killed when it begins to cut its log back.
+pub async fn logs_recover_if_their_nodes_die_at_a_failed_sync() {
+    logs_recover_from_uncut_ends(Bed::new("tcp", "")).await;
+}
+
+/// Nodes up to d623b8df do not cut their logs back. It needs that release.
+pub async fn logs_recover_from_a_failed_sync_of_the_release(release: &str) {
+    let mut bed = crate::released::bed(release, "tcp", &[0, 1, 2]);
+    bed.tool = crate::bed::UCBLK;
+    logs_recover_from_uncut_ends(bed).await;
+}
+
+/// All pools are full, and the logs of two nodes keep records that are not on their disks. Linux evicts the pages of one of them.
+async fn logs_recover_from_uncut_ends(mut bed: Bed) {
+    // ext4 reserves blocks up to the next power of two, and those stay in the pool. The second write must reach beyond them.
+    const ANSWERED: u64 = 768 << 10;
+    bed.options = vec!["--election-timeout=500".to_owned()];
+    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
+    bed = bed.with_volume("2M").await;
+    let disk = bed.open().await.with_time_limit(Some(OUTAGE_LIMIT));
+    disk.write(0, filled(1, ANSWERED)).await.unwrap();
     bed.becomes_well().await;
 
+    let mut straces = Vec::new();
     for node in bed.members {
         fill(&bed, node).await;
+        if bed.released.is_empty() {
+            let log = bed.log_files(node).remove(0).display().to_string();
+            let options = format!("-P {log} -e trace=ftruncate -e inject=ftruncate:error=EIO:signal=KILL");
+            straces.push(crate::syncs::strace(&bed, node, &options).await);
+        }
     }
     let outage = async {
-        bed.status_says("starts again when its disk").await;
+        let failed = eventually("two syncs fail", async || {
+            let mut failed = bed.members.to_vec();
+            failed.retain(|node| {
+                bed.nodes.get_mut(node).unwrap().try_wait().unwrap().is_some() || has_stopped(&bed, *node)
+            });
+            failed.first_chunk::<2>().copied()
+        })
+        .await;
 
-        // A running node would write the pages again.
         bed.nodes.clear();
+        bed.released.clear();
+        evict(&bed, failed[0]).await;
         for node in bed.members {
-            let log = bed.log_files(node).remove(0).display().to_string();
-            let pages = if node == 0 { "skip=4 count=1" } else { "count=0" };
-            bed.sh(&format!("sync {log} || :")).await;
-
-            // This read fails if Linux has evicted the page already.
-            bed.sh(&format!("dd if={log} of=/dev/null bs={BLOCK} iflag=nocache {pages} || :")).await;
             extend(&bed, node).await;
         }
         bed.start_all().await;
+        assert!(
+            failed.iter().all(|node| bed.log(*node).contains("was torn")),
+            "a log that its disk lacks counts as whole"
+        );
         bed.becomes_well().await;
     };
-    tokio::join!(disk.write(64 << 10, filled(2, 64 << 10)), outage).0.unwrap();
+    tokio::join!(disk.write(MIB, filled(2, MIB)), outage).0.unwrap();
 
     remount(&mut bed).await;
     bed.becomes_well().await;
-    assert_eq!(read(&disk, 0).await.unwrap(), 1);
-    assert!(disk.read(64 << 10, 64 << 10).await.unwrap() == filled(2, 64 << 10));
+    for (offset, value, len) in [(0, 1, ANSWERED), (MIB, 2, MIB)] {
+        assert!(disk.read(offset, len as u32).await.unwrap() == filled(value, len));
+    }
 }
 
 /// The logs have these writes, and no image gets them onto its disk. With `loses_hashes`, the same happens to their hashes.
@@ -170,14 +259,17 @@ pub async fn parts_of_blocks_survive_the_failed_sync_of_all_images(loses_hashes:
     bed.becomes_well().await;
 
     bed.nodes.clear();
+    let mut unreported = Vec::new();
     for node in bed.members {
         shrink(&bed, node).await;
         // After a sync of the whole file system, Linux still has each file's error to report.
         let files = if loses_hashes { format!("-f node{node}") } else { bed.image(node).display().to_string() };
-        bed.sh(&format!("sync {files} || :")).await;
+        let (is_synced, _) = output(shell(&bed.root, &format!("sync {files}"))).await;
+        unreported.extend((loses_hashes && !is_synced).then_some(node));
         extend(&bed, node).await;
     }
     bed.start_all().await;
+    assert!(unreported.iter().all(|node| bed.log(*node).contains("a write-back of")), "an old error is not logged");
     assert!(bed.members.iter().all(|node| !bed.log(*node).contains("stays unused")), "an old error fails an opening");
     assert!(disk.read(0, expected.len() as u32).await.unwrap() == expected);
 
@@ -278,64 +370,4 @@ pub async fn verify_and_the_scrub_read_the_disk() {
     bed.becomes_well().await;
     bed.run("verify v").await;
     assert!(is_mended());
-}
-
-/// If Linux evicts a page of the log before its node stops, the right bytes are gone. That is rare, so three attempts suffice.
-pub async fn a_log_is_written_again_where_only_the_cache_has_it() {
-    for _ in 0..3 {
-        if mends_logs_from_the_cache().await {
-            return;
-        }
-    }
-    panic!("a disk still has the damage in its log");
-}
-
-async fn mends_logs_from_the_cache() -> bool {
-    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M");
-    let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
-    bed = bed.with_volume("1M").await;
-
-    // The first write fills a file of the log.
-    let disk = bed.open().await;
-    disk.write(0, filled(1, 128 << 10)).await.unwrap();
-    write(&disk, 0, 2).await.unwrap();
-    bed.becomes_well().await;
-
-    let mut damaged = Vec::new();
-    for node in [0, 1] {
-        // A follower may apply an entry before it has synced that.
-        let has_both = || bed.log_files(node).get(1).is_some_and(|file| file.metadata().unwrap().len() > BLOCK);
-        eventually("the log has both writes", async || has_both().then_some(())).await;
-        bed.sh(&format!("sync -f node{node}")).await;
-
-        let path = bed.root.join(format!("pool{node}/disk"));
-        let content = std::fs::read(&path).unwrap();
-        for file in bed.log_files(node) {
-            let start = start_on_disk(&bed, &file).await;
-            let block = content.chunks(BLOCK as usize).position(|block| block == start).unwrap();
-            crate::bed::flip(&path, block as u64 * BLOCK + 70, 0);
-            damaged.push((file, start));
-        }
-    }
-
-    // One node has its chance at its stop, and the other at its start.
-    assert!(bed.nodes.remove(&0).unwrap().terminate().await);
-    bed.kill(1);
-    bed.start(&[1]).await;
-    for (file, start) in damaged {
-        if start_on_disk(&bed, &file).await != start {
-            bed.nodes.clear();
-            return false;
-        }
-    }
-
-    remount(&mut bed).await;
-    bed.becomes_well().await;
-    true
-}
-
-/// The first block of a file. A plain read would put the file into the cache.
-async fn start_on_disk(bed: &Bed, file: &Path) -> Vec<u8> {
-    bed.sh(&format!("dd if={} of=start bs={BLOCK} count=1 iflag=direct", file.display())).await;
-    std::fs::read(bed.root.join("start")).unwrap()
 }

@@ -11,7 +11,7 @@ use ucblk::proto::Role;
 use crate::bed::{Bed, eventually, filled, spawn, write};
 use crate::commands::PATIENT;
 
-async fn strace(bed: &Bed, node: usize, options: &str) -> Process {
+pub async fn strace(bed: &Bed, node: usize, options: &str) -> Process {
     let (said, pid) = (bed.root.join(format!("strace{node}")), bed.nodes[&node].id().to_string());
     let mut command = Command::new("strace");
     command.args(["-f", "-y", "-p", &pid]).args(options.split(' ')).stderr(File::create(&said).unwrap());

@@ -247,9 +247,9 @@ impl Plan {
         self.returning.is_some() && has(&[FlippedBits, LostHashes]) && has(&[ShortImage, LostLogFile, LostNode])
     }
 
-    /// Returns false if a replica may be lost. A torn one waits for all others.
-    fn bears_a_torn_log(&self) -> bool {
-        !self.troubles.iter().any(|(trouble, _)| trouble.loses_writes())
+    /// Returns true if the pool of `node` is full while another replica may be lost, so that the volume needs `node` for a quorum.
+    fn needs_full_pool_of(&self, node: usize) -> bool {
+        self.troubles.contains(&(FullPool, node)) && self.troubles.iter().any(|(trouble, _)| trouble.loses_writes())
     }
 
     /// Does what the command needs, and returns its line.
@@ -264,7 +264,12 @@ impl Plan {
                 format!("replace {} {}", bed.address(self.subject), bed.address(SPARE))
             }
             Order::Salvage => {
-                let was_running = bed.nodes.remove(&self.subject).is_some();
+                let process = bed.nodes.remove(&self.subject);
+                let was_running = process.is_some();
+                // A node that is killed during a failed sync has a torn log, and would wait for the lost replica.
+                if let Some(process) = process.filter(|_| self.needs_full_pool_of(self.subject)) {
+                    assert!(process.terminate().await);
+                }
                 bed.sh(&format!("mkdir stopped; cp -a node{}/volumes stopped", self.subject)).await;
                 if was_running {
                     bed.start(&[self.subject]).await;
@@ -319,7 +324,9 @@ impl Plan {
         drop(frozen);
         pools::extend(bed, SPARE).await;
         for (trouble, node) in self.troubles {
-            if trouble == FullPool && self.bears_a_torn_log() && rng.bool() {
+            if self.needs_full_pool_of(node) {
+                pools::fail_a_sync(bed, node, disk, BLOCKS * BLOCK).await;
+            } else if trouble == FullPool && rng.bool() {
                 pools::evict(bed, node).await;
             }
             trouble.end(bed, node).await;
