@@ -104,10 +104,9 @@ pub(crate) const TORCH: Need = conda("torch", "python=3.11 pytorch-cpu=2.10 'lib
 pub(crate) const REDIS: Need =
     debian("redis-server redis-tools", || works("redis-server --version && redis-benchmark --version"));
 /// The programs that use and watch ucblk in its tests.
-pub(crate) const DISK_TOOLS: Need = debian("fio qemu-utils libnbd-bin fuse3 e2fsprogs strace", || {
-    works(
-        "fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V && strace -V",
-    )
+pub(crate) const DISK_TOOLS: Need = debian("fio qemu-utils libnbd-bin fuse3 e2fsprogs strace util-linux-extra", || {
+    works("fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V")
+        && works("strace -V && fincore -V")
 });
 /// Debian 12's rclone cannot play an S3 server.
 pub(crate) const RCLONE: Need = conda("rclone", "rclone=1.73", || tools().join("rclone/bin/rclone").exists());
