@@ -26,8 +26,7 @@ pub(super) async fn resolve(name: &str, key: &ClusterKey, timeout: Duration) -> 
     let servers = match name.trim().split_once("://") {
         Some(("file", path)) => {
             let text = read(path)?;
-            let lines = text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r'));
-            written(lines.map(|line| line.split('#').next().unwrap_or_default()))?
+            written(hostfile::lines(&text).map_err(typo)?.into_iter())?
         }
         Some(("list", list)) => written(hostfile::items(list))?,
         _ => look_up(name, timeout).await?,
@@ -72,8 +71,11 @@ fn read(path: &str) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+fn typo(text: String) -> Failure {
+    Failure::usage(format!("the list of agents has a typo: {text}")).hint(HINT)
+}
+
 fn written<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<Endpoint>, Failure> {
-    let typo = |text: String| Failure::usage(format!("the list of agents has a typo: {text}")).hint(HINT);
     // MPI's files repeat a host for each process.
     let mut entries = BTreeSet::new();
     for line in lines {

@@ -157,7 +157,9 @@ fn a_host_file_may_repeat_hosts_and_have_slots() {
     let agents = [key.agent("a"), key.agent("b")];
     let [a, b] = [0, 1].map(|host| &agents[host].address);
     let file = NamedTempFile::new().expect("a file");
-    std::fs::write(&file, format!("# hosts\n{a} slots=4\n{b} slots=4 max_slots=8\r\n\n{a}*2,{b}\n")).expect("a file");
+    let of_open_mpi = format!("// hosts\nme@{a} slots = 4\n/* {b}\n */\n{a}, {b}\n");
+    let text = format!("# hosts\n{a} slots=4\n{b} slots=4 max_slots=8\r\n\n{a}*2,{b}\n{of_open_mpi}");
+    std::fs::write(&file, text).expect("a file");
 
     let report = expect(&key.run(&[&format!("file://{}", file.path().display()), "--json", "--allow-tcp"]), &[]);
     assert_eq!(measured_hosts(&report), 2);
