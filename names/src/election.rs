@@ -14,6 +14,7 @@ use self::candidate::Candidate;
 pub use self::guard::FencingToken;
 use self::guard::{Gate, Guarded};
 use self::term::Term;
+use crate::addresses::Addresses;
 use crate::lease::whole_seconds;
 use crate::registration::reachable;
 use crate::service::Service;
@@ -44,6 +45,8 @@ const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 pub struct Election {
     /// It may have a password.
     name: String,
+    /// They outlast a campaign, so that the next one can begin while DNS is down.
+    addresses: Addresses,
     ttl: Duration,
     gate: Arc<Gate>,
 }
@@ -61,18 +64,20 @@ impl Election {
     ///
     /// Every key below the prefix counts as a candidate. Once a foreign key is the oldest, no server can lead, and a
     /// warning names the key. To introduce authentication without an outage, add the login to all names first, and then
-    /// enable it in etcd.
+    /// enable it in etcd. If etcd demands client certificates, first replace those that have a common name (CN), because its
+    /// gateway refuses them from then on.
     ///
     /// # Errors
     ///
     /// If the name has a mistake, its files for TLS cannot be used, or `ttl` is longer than etcd allows.
     pub fn new(name: &str, ttl: Duration) -> Result<Self, ResolveError> {
-        Service::of_etcd(name)?;
+        let addresses = Addresses::default();
+        Service::of_etcd(name, addresses.clone())?;
         if ttl > MAX_TTL {
             return Err(ResolveError::new(format!("etcd grants no lease of more than {MAX_TTL:?}")));
         }
 
-        Ok(Self { name: name.to_owned(), ttl: whole_seconds(ttl), gate: Arc::default() })
+        Ok(Self { name: name.to_owned(), addresses, ttl: whole_seconds(ttl), gate: Arc::default() })
     }
 
     /// Wraps a service, so that it runs only while this server leads and [serves](Leadership::serve).
@@ -97,7 +102,8 @@ impl Election {
     ///
     /// # Errors
     ///
-    /// If the entry has a mistake, all hosts of etcd refuse the login or the access to the keys, or no thread can be started.
+    /// If the entry has a mistake, all hosts of etcd refuse the login, the certificate's common name or the access to the keys,
+    /// or no thread can be started.
     ///
     /// # Cancel safety
     ///
@@ -105,7 +111,8 @@ impl Election {
     pub async fn campaign(&mut self, entry: &str) -> Result<Leadership, ResolveError> {
         reachable(entry)?;
         let term = Arc::new(Term::default());
-        Candidate::new(&self.name, entry, self.ttl, term.clone())?.spawn(Arc::downgrade(&self.gate))?;
+        Candidate::new(&self.name, &self.addresses, entry, self.ttl, term.clone())?
+            .spawn(Arc::downgrade(&self.gate))?;
 
         if let Some(earlier) = self.gate.replace(term.clone()) {
             earlier.resign();

@@ -9,7 +9,7 @@ use ucrpc_rpc::cluster::ResolveError;
 
 use crate::etcd::{self, Header};
 use crate::json;
-use crate::service::{Result, Service};
+use crate::service::{Result, Service, read_whole};
 
 /// The longest time between two renewals, however long the lease is.
 pub(crate) const MAX_PERIOD: Duration = Duration::from_secs(5);
@@ -33,7 +33,9 @@ impl Lease {
 
     /// Returns `None` if the lease is gone.
     pub(crate) fn renew(self, service: &mut Service) -> Result<Option<Renewal>> {
-        Renewal::parse(&etcd::ask(service, "/v3/lease/keepalive", &json!({ "ID": self.id.to_string() }))?)
+        // This is a stream, so an error that asks for a login may come in the body of a successful answer.
+        let read = |answer| Renewal::parse(&read_whole(answer)?);
+        etcd::send(service, "/v3/lease/keepalive", &json!({ "ID": self.id.to_string() }), service.patience(), read)
     }
 
     /// Removes the lease and its keys, unless they are gone already.

@@ -1,5 +1,6 @@
 //! Keeps a server in etcd, under a lease.
 
+use std::sync::Mutex;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -7,18 +8,29 @@ use std::time::Duration;
 use serde_json::json;
 use ucrpc_rpc::cluster::{Endpoint, ResolveError};
 
+use crate::addresses::Addresses;
 use crate::etcd;
 use crate::lease::{Lease, MAX_PERIOD, whole_seconds};
-use crate::service::{Result, Service, Trouble};
-
-/// The least pause after etcd could not be reached, unless the lease is very short.
-const AGAIN: Duration = Duration::from_millis(500);
+use crate::retry::{MAX_PAUSE, Trouble};
+use crate::service::{PATIENCE, Result, Service};
 
 /// A server's entry in etcd. Drop it before the server stops: that removes the entry, and blocks until etcd has answered, or
 /// for a few seconds.
 #[derive(Debug)]
 #[must_use = "dropping it removes the server from etcd"]
-pub struct Registration(Option<(Sender<()>, JoinHandle<()>)>);
+pub struct Registration(Option<Keeper>);
+
+/// The thread that renews the lease.
+#[derive(Debug)]
+struct Keeper {
+    thread: JoinHandle<()>,
+    /// Dropping it tells the thread to remove the entry.
+    alive: Sender<()>,
+    /// It disconnects when the thread ends. The lock only makes it `Sync`.
+    ended: Mutex<Receiver<()>>,
+    /// How long to wait for that. It allows for a renewal and a removal at silent hosts, but not for a login that takes 30 s.
+    timeout: Duration,
+}
 
 /// Enters a server under an `etcd://` name, and blocks until etcd has it. `entry` is the address at which clients reach the
 /// server, and perhaps a tag: see [`Endpoint`].
@@ -32,7 +44,7 @@ pub struct Registration(Option<(Sender<()>, JoinHandle<()>)>);
 ///
 /// If the name or the entry has a mistake, or no host of etcd takes the entry.
 pub fn register(name: &str, entry: &str, ttl: Duration) -> Result<Registration, ResolveError> {
-    let mut service = Service::of_etcd(name)?;
+    let mut service = Service::of_etcd(name, Addresses::default())?;
     let tag = reachable(entry)?.tag;
     // Clients of gRPC know no `auto://`.
     let address = entry.split_whitespace().next().unwrap_or_default().trim_start_matches("auto://");
@@ -44,10 +56,14 @@ pub fn register(name: &str, entry: &str, ttl: Duration) -> Result<Registration, 
         may_read: true,
     };
     service.at_any_host(|service| entry.renew(service)).map_err(|(error, _)| error)?;
-    let (alive, dropped) = mpsc::channel();
-    let thread =
-        std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || entry.keep(service, &dropped));
-    Ok(Registration(Some((alive, thread.map_err(ResolveError::new)?))))
+
+    let timeout = PATIENCE * 2 * (service.name.hosts.len() as u32 + 1);
+    let ((alive, dropped), (running, ended)) = (mpsc::channel(), mpsc::channel());
+    let thread = std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || {
+        entry.keep(service, &dropped);
+        drop(running);
+    });
+    Ok(Registration(Some(Keeper { thread: thread.map_err(ResolveError::new)?, alive, ended: ended.into(), timeout })))
 }
 
 /// Parses the entry of a server, which must have an address that clients can connect to.
@@ -64,8 +80,9 @@ pub(crate) fn reachable(entry: &str) -> Result<Endpoint> {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if let Some((alive, thread)) = self.0.take() {
-            drop(alive);
+        let Some(Keeper { thread, alive, ended, timeout }) = self.0.take() else { return };
+        drop(alive);
+        if ended.into_inner().is_ok_and(|ended| ended.recv_timeout(timeout) == Err(RecvTimeoutError::Disconnected)) {
             let _ = thread.join();
         }
     }
@@ -118,13 +135,14 @@ impl Entry {
 
     fn keep(mut self, mut service: Service, dropped: &Receiver<()>) {
         let period = (self.ttl / 3).min(MAX_PERIOD);
+        service.max_pause = period.min(MAX_PAUSE);
         let mut again = None;
         while dropped.recv_timeout(again.unwrap_or(period)) == Err(RecvTimeoutError::Timeout) {
             let failure = service.at_any_host(|service| self.renew(service)).err();
             if let (None, Some((error, _))) = (again, &failure) {
                 log!(warn, %error, "cannot renew the server's lease");
             }
-            again = failure.map(|(_, pause)| pause.max(period.min(AGAIN)));
+            again = failure.map(|(_, pause)| pause);
         }
         let Some(lease) = self.lease else { return };
         if let Err((error, _)) = service.at_any_host(|service| lease.revoke(service)) {

@@ -12,9 +12,11 @@ use ucrpc_rpc::cluster::{ResolveError, Resolver};
 
 use super::guard::Gate;
 use super::term::{Confirmation, Phase, Term, now};
+use crate::addresses::Addresses;
 use crate::etcd::{self, Keys, Selection};
 use crate::lease::{Lease, MAX_PERIOD};
-use crate::service::{PATIENCE, Result, Service, Trouble};
+use crate::retry::{MAX_PAUSE, Trouble};
+use crate::service::{PATIENCE, Result, Service, WATCH};
 use crate::watch;
 
 /// The least time that a host gets for an answer, however short the lease is.
@@ -22,9 +24,6 @@ const MIN_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The pause after a step that has to be followed by another one.
 const SOON: Duration = Duration::from_millis(20);
-
-/// The pause between attempts to delete the key.
-const AGAIN: Duration = Duration::from_millis(500);
 
 pub(super) struct Candidate {
     service: Service,
@@ -34,10 +33,11 @@ pub(super) struct Candidate {
 }
 
 impl Candidate {
-    pub(super) fn new(name: &str, entry: &str, ttl: Duration, term: Arc<Term>) -> Result<Self> {
+    pub(super) fn new(name: &str, addresses: &Addresses, entry: &str, ttl: Duration, term: Arc<Term>) -> Result<Self> {
+        let service = || Service::of_etcd(name, addresses.clone());
         Ok(Self {
-            service: Service::of_etcd(name)?,
-            changes: Box::new(watch::resolver(name, Service::of_etcd(name)?, Selection::Leader)),
+            service: service()?,
+            changes: Box::new(watch::resolver(name, service()?, Selection::Leader)),
             key: Key { value: entry.trim().to_owned(), ttl, lease: None, term },
         })
     }
@@ -63,13 +63,16 @@ impl Candidate {
         let waker = Waker::from(term.clone());
         let mut pause = Duration::ZERO;
         let mut is_failing = false;
+        self.service.max_pause = self.key.period().min(MAX_PAUSE);
 
         while term.rest(pause) {
             while self.changes.poll_next(&mut Context::from_waker(&waker)).is_ready() {}
 
-            // A silent host must not use up the term.
+            // Neither a silent host nor a pause may use up the term.
             if term.phase() != Phase::Standby {
                 self.service.base_patience = self.key.period().clamp(MIN_PATIENCE, PATIENCE);
+                self.service.login_timeout = (self.key.ttl / 3).clamp(MIN_PATIENCE, WATCH);
+                self.service.max_pause = self.key.period() / 4;
             }
 
             match at_any_host(&mut self.service, |service| self.key.step(service)) {
@@ -78,12 +81,12 @@ impl Candidate {
                     pause = next;
                 }
                 Err(failure) if failure.is_refusal && term.phase() == Phase::Standby => term.fail(failure.error),
-                Err(Failure { error, .. }) => {
+                Err(Failure { error, pause: next, .. }) => {
                     if !is_failing {
                         log!(warn, %error, "a candidate cannot renew its lease in etcd, and keeps trying");
                     }
                     is_failing = true;
-                    pause = self.key.period() / 4;
+                    pause = next.min(self.service.max_pause);
                 }
             }
         }
@@ -95,11 +98,12 @@ impl Candidate {
         drop(changes);
         term.drain();
 
-        service.base_patience = PATIENCE;
+        // The application may be waiting in order to exit, so a login gets less time than usual.
+        (service.base_patience, service.login_timeout, service.max_pause) = (PATIENCE, 2 * PATIENCE, MAX_PAUSE);
         let revoke = |service: &mut Service| lease.map_or(Ok(()), |lease| lease.revoke(service));
         while let Err(failure) = at_any_host(&mut service, revoke) {
             term.report_withdrawal(Err(failure.error));
-            thread::sleep(AGAIN);
+            thread::sleep(failure.pause);
             if failure.is_refusal || gate.strong_count() == 0 {
                 return;
             }
@@ -167,6 +171,7 @@ impl Key {
 
 struct Failure {
     error: ResolveError,
+    pause: Duration,
     /// All hosts have refused the login or the access, so waiting does not help.
     is_refusal: bool,
 }
@@ -182,7 +187,7 @@ fn at_any_host<T>(service: &mut Service, mut act: impl FnMut(&mut Service) -> Re
             is_refusal &= is_refused && !text.contains("invalid auth token");
         })
     });
-    result.map_err(|(error, _)| Failure { error, is_refusal })
+    result.map_err(|(error, pause)| Failure { error, pause, is_refusal })
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<()> {

@@ -17,6 +17,7 @@ pub const CASES: &[Case] = cases![
     consul_is_asked_with_blocking_queries,
     consul_may_have_a_long_list_but_not_an_endless_one,
     consul_that_is_out_of_date_never_replaces_a_newer_list,
+    consul_that_streams_is_not_taken_for_leaderless,
     nacos_is_asked_with_a_login_on_old_and_new_paths,
     nacos_is_asked_for_the_same_servers_on_both_paths,
     no_log_line_has_a_password_or_a_token,
@@ -128,6 +129,25 @@ fn consul_that_is_out_of_date_never_replaces_a_newer_list(bed: &Bed) {
     assert_eq!(channel.stats().lists, 2);
 }
 
+fn consul_that_streams_is_not_taken_for_leaderless(bed: &Bed) {
+    let ([a, b], (consul, channel)) = (replicas(bed), Stage::new(bed, "consul://secret@HOST/echo"));
+    let list = |at: &Replica| json!([{ "Node": { "Address": "127.0.0.1" }, "Service": { "Port": at.port() } }]);
+    let head = |index: u32, has_leader: bool, backend: &str| {
+        format!(
+            "200 OK\r\nX-Consul-Index: {index}\r\nX-Consul-KnownLeader: {has_leader}\r\nX-Consul-Query-Backend: {backend}"
+        )
+    };
+    consul.answer("passing=true HTTP", &head(7, true, "blocking-query"), list(&a));
+    consul.answer("&index=7&", &head(8, false, "streaming"), list(&b));
+    consul.answer("&index=8&", &head(8, false, "streaming"), list(&b));
+    comes_to(&channel, "b");
+    assert_eq!(channel.stats().lists_refused, 0, "{:?}", channel.resolve_error());
+
+    // Nothing has changed for a whole query, and only the other backend knows why.
+    consul.answer("passing=true HTTP", &head(8, false, "blocking-query"), list(&b));
+    refuses(&channel, "no contact with a leader");
+}
+
 fn nacos_is_asked_with_a_login_on_old_and_new_paths(bed: &Bed) {
     let ([a, b, c], (nacos, channel)) = (replicas(bed), Stage::new(bed, "nacos://me:a%26b@HOST/x&y?groupName=g"));
     let host = |at: &Replica, enabled, healthy| json!({ "ip": "127.0.0.1", "port": at.port(), "weight": 0.5, "enabled": enabled, "healthy": healthy });
@@ -202,6 +222,7 @@ fn no_log_line_has_a_password_or_a_token(bed: &Bed) {
     nacos.answer("password=sesame", "200 OK", json!({ "accessToken": "sesame2", "tokenTtl": 600 }));
     nacos.answer("accessToken=sesame2", "502 Bad Gateway", "no route for /list?accessToken=sesame2");
     refuses(&channel, "accessToken=***");
+    nacos.answer("accessToken=sesame2", "403 Forbidden", "token expired!");
     nacos.answer("password=sesame", "403 Forbidden", "me with sesame! or sesame%21 is unknown");
     refuses(&channel, "is unknown");
     let status = call(&channel).timeout(MS).blocking().unwrap_err();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{Key, Lease, Phase, SOON, Service, etcd};
+use super::{Addresses, Key, Lease, Phase, SOON, Service, etcd};
 
 fn answer(listener: &TcpListener, path: &str, body: &Value) {
     let mut socket = BufReader::new(listener.accept().unwrap().0);
@@ -22,7 +22,8 @@ fn answer(listener: &TcpListener, path: &str, body: &Value) {
 /// Takes a step in which the candidate's key is the first. The renewal and the read report these terms of raft.
 fn step(key: &mut Key, [of_renewal, of_read]: [u64; 2], ttl: u64) -> Duration {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut service = Service::of_etcd(&format!("etcd://{}/meta", listener.local_addr().unwrap())).unwrap();
+    let name = format!("etcd://{}/meta", listener.local_addr().unwrap());
+    let mut service = Service::of_etcd(&name, Addresses::default()).unwrap();
     service.base_patience = Duration::from_secs(30);
 
     let header = |term: u64| json!({ "revision": "9", "raft_term": term.to_string() });
