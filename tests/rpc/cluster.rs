@@ -11,7 +11,9 @@ mod listeners;
 mod lists;
 mod long;
 mod many;
+mod outages;
 mod outside;
+mod partitions;
 mod processes;
 mod restarts;
 mod services;
@@ -38,7 +40,7 @@ use ucrpc::{CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Stat
 use crate::bed::{BACKENDS, Bed, Case, RunsOver};
 
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
-    (&[election::failovers::CASES, election::CASES], |at| at.name == "tcp"),
+    (&[partitions::CASES, election::failovers::CASES, election::CASES], |at| at.name == "tcp"),
     (&[election::blocked::CASES, election::operation::CASES], |at| at.name == "tcp"),
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
@@ -54,7 +56,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[ages::CASES], |at| ["tcp", "auto-shm", "ucx-posix"].contains(&at.name)),
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),
-    (&[consul::CASES, dns::CASES, services::ISOLATED], |at| at.name == "tcp"),
+    (&[consul::CASES, dns::CASES, services::ISOLATED, outages::CASES], |at| at.name == "tcp"),
     (&[processes::CHILDREN, election::failovers::CHILDREN, listeners::CHILDREN], |_| false),
 ];
 

@@ -11,10 +11,16 @@ pub const CASES: &[Case] =
 
 const PORT: u16 = 29_000;
 
-struct Dnsmasq(Daemon, tempfile::TempDir);
+pub(super) struct Dnsmasq(Daemon, tempfile::TempDir);
 
 impl Dnsmasq {
-    fn new(records: &[&str]) -> Self {
+    /// The `records` are the addresses of `store.test`.
+    pub(super) fn new(records: &[&str]) -> Self {
+        Self::with_hosts(&hosts_file(records))
+    }
+
+    /// Serves the names of a file like `/etc/hosts`, which must have `store.test`.
+    pub(super) fn with_hosts(hosts: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let at = folder.path().display();
         sh(&format!(
@@ -22,7 +28,6 @@ impl Dnsmasq {
              printf 'nameserver 127.0.0.1\\noptions timeout:2 attempts:1\\n' >resolv.conf
              for file in nsswitch.conf resolv.conf; do mount --bind $file /etc/$file; done"
         ));
-        let hosts: String = records.iter().map(|address| format!("{address} store.test\n")).collect();
         std::fs::write(folder.path().join("hosts"), hosts).unwrap();
         let line = format!(
             "dnsmasq -d -C /dev/null --no-resolv --no-hosts --addn-hosts={at}/hosts --local=/test/ -a 127.0.0.1 -z"
@@ -32,11 +37,22 @@ impl Dnsmasq {
         dns
     }
 
-    fn set(&self, records: &[&str]) {
-        let hosts: String = records.iter().map(|address| format!("{address} store.test\n")).collect();
-        std::fs::write(self.1.path().join("hosts"), hosts).unwrap();
-        self.0.signal(Signal::HUP);
+    pub(super) fn set(&self, records: &[&str]) {
+        self.set_hosts(&hosts_file(records));
     }
+
+    pub(super) fn set_hosts(&self, hosts: &str) {
+        std::fs::write(self.1.path().join("hosts"), hosts).unwrap();
+        self.signal(Signal::HUP);
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        self.0.signal(signal);
+    }
+}
+
+fn hosts_file(records: &[&str]) -> String {
+    records.iter().map(|address| format!("{address} store.test\n")).collect()
 }
 
 fn serve(bed: &Bed, host: &str, name: &str) -> Replica {

@@ -73,7 +73,7 @@ impl Etcd {
     }
 }
 
-fn pair(key: &str, value: impl ToString) -> Value {
+pub(super) fn pair(key: &str, value: impl ToString) -> Value {
     json!({ "key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value.to_string()) })
 }
 
@@ -193,16 +193,16 @@ fn etcd_may_want_a_password(bed: &Bed) {
 }
 
 /// Starts a member on its own, in an isolated case. It also has plain HTTP at [`ALONE`].
-fn alone(folder: &std::path::Path, url: &str, more: &str) -> Daemon {
+pub(super) fn alone(folder: &std::path::Path, url: &str, more: &str) -> Daemon {
     let urls = format!("--listen-client-urls http://{ALONE}{url} --advertise-client-urls http://{ALONE}");
     let etcd = Daemon::start(&format!("etcd --data-dir {}/data {urls} {more}", folder.display()));
     insist(ALONE, "POST /v3/kv/put", &pair("ready", "").to_string());
     etcd
 }
 
-const ALONE: &str = "127.0.0.1:32501";
+pub(super) const ALONE: &str = "127.0.0.1:32501";
 
-fn ask(path: &str, message: Value) -> Value {
+pub(super) fn ask(path: &str, message: Value) -> Value {
     serde_json::from_str(&http(ALONE, &format!("POST /v3/{path}"), &message.to_string()).unwrap()).unwrap()
 }
 

@@ -2,7 +2,9 @@
 
 use std::process::{Command, Stdio};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use testkit::{process::Process, wait::Wait};
 
 use super::*;
@@ -51,6 +53,23 @@ impl Daemon {
     pub(super) fn signal(&self, signal: Signal) {
         self.0.signal(signal);
     }
+
+    pub(super) fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// A process that only keeps a new network namespace, in which [`Self::prefix`] runs commands.
+    pub(super) fn namespace() -> Self {
+        let keeper = Self::start("unshare -n sleep 900");
+        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
+        eventually("it has its namespace", || namespace(&keeper.id().to_string()) != namespace("self"));
+        keeper
+    }
+
+    /// The start of a command that runs in the network namespace of this process.
+    pub(super) fn prefix(&self) -> String {
+        format!("nsenter -t {} -n", self.id())
+    }
 }
 
 impl Drop for Daemon {
@@ -73,10 +92,8 @@ pub(super) struct SecondHost(Daemon);
 
 impl SecondHost {
     pub(super) fn new() -> Self {
-        let host = Self(Daemon::start("unshare -n sleep 900"));
-        let (pid, there) = (host.0.0.id(), host.prefix());
-        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
-        eventually("it has its namespace", || namespace(&pid.to_string()) != namespace("self"));
+        let host = Self(Daemon::namespace());
+        let (pid, there) = (host.0.id(), host.prefix());
         sh(&format!(
             "{there} ip link set lo up
              for i in 1 2; do
@@ -89,7 +106,7 @@ impl SecondHost {
 
     /// The start of a command that runs there.
     pub(super) fn prefix(&self) -> String {
-        format!("nsenter -t {} -n", self.0.0.id())
+        self.0.prefix()
     }
 
     /// Cuts its link to its peers. Its clients still reach it.
@@ -100,10 +117,45 @@ impl SecondHost {
 
 /// The body of a successful answer. `start` is the method and the path.
 pub(super) fn http(host: &str, start: &str, body: &str) -> Result<String, String> {
+    http_with(host, start, "", body)
+}
+
+/// Makes a request to etcd as the user `root` with the password `right`, and returns the answer.
+pub(super) fn as_root(host: &str, path: &str, message: &Value) -> Result<Value, String> {
+    let login = json!({ "name": "root", "password": "right" }).to_string();
+    let login: Value = http(host, "POST /v3/auth/authenticate", &login)?.parse().unwrap();
+    let header = format!("Authorization: {}\r\n", login["token"].as_str().unwrap());
+    Ok(http_with(host, &format!("POST /v3/{path}"), &header, &message.to_string())?.parse().unwrap())
+}
+
+/// Adds the user of [`as_root`] to etcd, which is the last step before `auth/enable`.
+pub(super) fn add_root(host: &str) {
+    for (path, message) in [
+        ("user/add", json!({ "name": "root", "password": "right" })),
+        ("role/add", json!({ "name": "root" })),
+        ("user/grant", json!({ "user": "root", "role": "root" })),
+    ] {
+        // An attempt that has timed out may have taken effect.
+        Wait::up_to(60 * SECOND).every(100 * MS).blocking(path, || {
+            let answer = http(host, &format!("POST /v3/auth/{path}"), &message.to_string());
+            answer.or_else(|error| if error.contains("already exists") { Ok(error) } else { Err(error) })
+        });
+    }
+}
+
+/// A request to etcd for the keys below `prefix/`.
+pub(super) fn below(prefix: &str) -> Value {
+    let [key, end] = ["/", "0"].map(|last| BASE64_STANDARD.encode(format!("{prefix}{last}")));
+    json!({ "key": key, "range_end": end })
+}
+
+/// Each of the `headers` ends with CRLF.
+fn http_with(host: &str, start: &str, headers: &str, body: &str) -> Result<String, String> {
     let exchange = || {
         let mut socket = TcpStream::connect(host)?;
         socket.set_read_timeout(Some(10 * SECOND))?;
-        let request = format!("{start} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let request =
+            format!("{start} HTTP/1.0\r\nHost: {host}\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len());
         socket.write_all(request.as_bytes())?;
         std::io::read_to_string(socket)
     };
