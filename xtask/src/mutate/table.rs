@@ -121,6 +121,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: verbs!("card", "blocks/a_side_connection_opens_only"),
     },
     Mutation {
+        name: "sticky-member",
+        file: "names/src/route.rs",
+        from: "failures: position.failures.wrapping_add(1), since: Instant::now()",
+        to: "failures: (position.failures + 1) % self.hosts.len(), since: position.since",
+        test: "cargo test --workspace --test rpc -- --ignored cluster/tcp/real_etcd_outages",
+    },
+    Mutation {
         name: "unconfirmed-read",
         file: "raft/ucblk/src/node/replica.rs",
         from: "self.confirm().await?;\n        let data",

@@ -177,7 +177,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "cluster",
         about: "channels follow real name services while servers die, hang and return, and keep UCX with a slow server",
-        needs: &[PIP, CURL, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NAMESPACES],
+        needs: &[PIP, CURL, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NFTABLES, NAMESPACES],
         // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (sys/bindings.md).
         lines: &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \

@@ -2,9 +2,9 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE, ISCSI, JQ,
-    LAUNCHERS, MIRI, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT,
-    RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
+    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE,
+    ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP,
+    POSTGRES, REDIS, ROOT, RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -140,6 +140,18 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "etcd-outages",
+        about: "300 servers log in again after etcd restarts, and all recover from 30 seeded outages; the short form has 3",
+        needs: &[ETCD, DNSMASQ, IPROUTE, NFTABLES, NAMESPACES],
+        lines: &[
+            "UCRPC_LONG=1 cargo test --workspace --test rpc -- --ignored cluster/tcp/real_etcd_takes_all_logins",
+            "UCRPC_SEED=2 UCRPC_LONG=1 cargo test --workspace --test rpc -- --ignored cluster/tcp/real_etcd_outages",
+        ],
+        long_adds: &["seq 3 11 | xargs -I{} env UCRPC_SEED={} UCRPC_LONG=1 \
+                      cargo test --workspace --test rpc -- --ignored cluster/tcp/real_etcd_outages"],
+        ..STEP
+    },
+    Step {
         name: "fabric",
         about: "ucrpc fabric finds the faults among 64 network namespaces and in three guests, and runs under srun and mpirun",
         needs: &[UCX, ROOT, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES, JQ, LAUNCHERS, VENV],
@@ -201,8 +213,8 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "mutants",
-        about: "the tests find each fault that xtask/src/mutate/table.rs plants in the transport",
-        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
+        about: "the tests find each fault that xtask/src/mutate/table.rs plants outside raft/",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS, ETCD, DNSMASQ, IPROUTE, NFTABLES, NAMESPACES],
         lines: &["cargo xtask mutate"],
         ..STEP
     },
