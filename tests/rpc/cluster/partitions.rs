@@ -6,6 +6,7 @@
 mod site;
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use fastrand::Rng;
@@ -25,7 +26,7 @@ pub const CASES: &[Case] = cases![real_etcd_outages_end_within_two_leases];
 const LEASE: Duration = Duration::from_secs(10);
 
 /// For how long faults come and go before the last one. It lets the lease of a leader expire that is cut off from the start.
-const STORM: Duration = Duration::from_secs(14);
+const STORM: Duration = Duration::from_secs(16);
 
 /// How long a balancer takes to notice that a member has no quorum.
 const HEALTH_CHECK: Duration = Duration::from_secs(4);
@@ -145,16 +146,26 @@ fn ports_in(range: &Value, prefix: &str) -> BTreeSet<u16> {
     pairs.filter(|pair| text(&pair["key"]).starts_with(prefix)).map(|pair| port(pair).unwrap()).collect()
 }
 
-/// Draws the faults of one storm. Returns when each begins (true) and ends (false), in order.
-fn draw(rng: &mut Rng) -> Vec<(Duration, bool, Fault)> {
+/// Draws the faults of one storm, which begins by cutting off the clients of `port`. Returns when each fault begins (true) and ends
+/// (false), in order.
+///
+/// etcd renews all leases when it elects a leader. So if `expires_leases`, its members fail only after those of the clients have
+/// expired, and a successor starts while the old leader is still cut off.
+fn draw(rng: &mut Rng, port: u16, expires_leases: bool) -> Vec<(Duration, bool, Fault)> {
     let whole = STORM.as_millis() as u32;
-    let mut span = |latest_start: u32, shortest: u32, longest: u32| {
-        let start = rng.u32(..=latest_start);
-        [start, whole.min(start + rng.u32(shortest..=longest))]
+    let mut span = |starts: RangeInclusive<u32>, lengths: RangeInclusive<u32>| {
+        let start = rng.u32(starts);
+        [start, whole.min(start + rng.u32(lengths))]
     };
-    let spans = [span(500, 12_000, 13_000), span(8000, 1000, 8000), span(8000, 500, 5000), span(whole, 0, 0)];
+    let starts = if expires_leases { 11_500..=13_500 } else { 0..=10_000 };
+    let spans = [
+        span(0..=300, 12_000..=14_000),
+        span(starts.clone(), 1000..=8000),
+        span(starts, 500..=2000),
+        span(0..=whole, 0..=0),
+    ];
     let crash = if rng.u8(..3) == 0 { Fault::Blackout } else { Fault::Crash(rng.usize(..3)) };
-    let faults = [Fault::Firewall(PORTS[rng.usize(..2)]), Fault::Partition(rng.usize(..3)), crash, Fault::NewUser];
+    let faults = [Fault::Firewall(port), Fault::Partition(rng.usize(..3)), crash, Fault::NewUser];
 
     let events =
         faults.into_iter().zip(spans).map(|(fault, [from, to])| [(from * MS, true, fault), (to * MS, false, fault)]);
@@ -168,9 +179,10 @@ fn sleep_until(moment: Instant) {
 }
 
 /// One storm, and then a partition that lasts while the users recover. DNS is down all that time, or only during the storm.
-fn episode(site: &mut Site, users: &[Users], rng: &mut Rng, mark: u16) {
+fn episode(site: &mut Site, users: &[Users], rng: &mut Rng, mark: u16, expires_leases: bool) {
     let (dns, has_dns_later) = (if rng.bool() { Fault::SilentDns } else { Fault::EmptyDns }, rng.u8(..3) == 0);
-    let (events, began) = (draw(rng), Instant::now());
+    let leader = users[rng.usize(..users.len())].terms.lock().unwrap().latest.as_ref().unwrap().1;
+    let (events, began) = (draw(rng, PORTS[usize::from(leader) - 1], expires_leases), Instant::now());
     println!("{dns:?}, which ends with the storm: {has_dns_later}; {events:?}");
     site.begin(dns);
     for (at, begins, fault) in events {
@@ -203,7 +215,7 @@ fn real_etcd_outages_end_within_two_leases(bed: &Bed) {
     if !is_isolated(&[]) {
         return;
     }
-    let seed = std::env::var("UCRPC_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed: u64 = std::env::var("UCRPC_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("UCRPC_SEED={seed}");
     tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::WARN).init();
 
@@ -214,6 +226,6 @@ fn real_etcd_outages_end_within_two_leases(bed: &Bed) {
     start.blocking("all have started", || check(&site, &users, 100));
 
     for mark in (101..).take(scaled(1, 3)) {
-        episode(&mut site, &users, &mut rng, mark);
+        episode(&mut site, &users, &mut rng, mark, u64::from(mark) % 2 == seed % 2);
     }
 }
