@@ -111,6 +111,7 @@ impl Opened {
         Box::pin(async move {
             let (response, stream) = call.await?;
             let (reader, writer) = stream.split();
+            writer.stream().allow_passing();
             let replies = Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused };
             Ok(Self { response, replies, writer })
         })

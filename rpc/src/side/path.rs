@@ -3,6 +3,8 @@
 //! Calls of a concurrent server are independent, so their large frames take any side connection. The frames of a stream must stay in
 //! order. So a stream changes its connection only when the peer has confirmed all that it has sent on the former one.
 //! Among several flows, its frames have turns instead, by which the peer restores their order.
+//!
+//! With an ordered server, the messages of a byte stream also keep their order relative to calls. So they stay on the main connection.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,6 +25,8 @@ const SMALL_BEFORE_RETURN: u8 = 16;
 pub(crate) struct Path {
     sides: Arc<Sides>,
     route: Route,
+    /// Later calls may pass the stream's frames even if the server is ordered.
+    may_be_passed: bool,
     /// When a large frame has last taken a side connection, and how many small ones have followed.
     large_at: Option<Instant>,
     small: u8,
@@ -30,11 +34,16 @@ pub(crate) struct Path {
 
 impl Path {
     pub(crate) fn unordered(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::Unordered, large_at: None, small: 0 }
+        Self { sides, route: Route::Unordered, may_be_passed: true, large_at: None, small: 0 }
     }
 
     pub(crate) fn of_stream(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::MAIN, large_at: None, small: 0 }
+        Self { sides, route: Route::MAIN, may_be_passed: false, large_at: None, small: 0 }
+    }
+
+    /// Lets the stream take side connections even if the server is ordered.
+    pub(crate) fn allow_passing(&mut self) {
+        self.may_be_passed = true;
     }
 
     /// Returns true if a small frame takes the main connection now.
@@ -49,7 +58,7 @@ impl Path {
             if frame.len() >= LARGE_IN_STREAM {
                 *large += frame.len();
                 if *large >= LARGE {
-                    self.route = self.sides.move_stream(frame.len()).unwrap_or(self.route);
+                    self.route = self.sides.move_stream(frame.len(), self.may_be_passed).unwrap_or(self.route);
                 }
             }
         }

@@ -78,6 +78,7 @@ impl ServedStream {
             return Ok(Self { carrier: Carrier::Piped(piped), interrupts });
         }
         let (stream, opening) = context.accept_and_go_on(|| MessageBuf::encode(&Out::default(), 0))?;
+        stream.allow_passing();
         let (reader, writer) = ByteStream::new(stream).split();
         let carrier = Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) });
         Ok(Self { carrier, interrupts })

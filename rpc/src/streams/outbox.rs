@@ -31,6 +31,11 @@ impl Outbox {
         Self { sender, path, waiting: VecDeque::new(), stuck: 0 }
     }
 
+    /// See [`Path::allow_passing`].
+    pub(crate) fn allow_passing(&mut self) {
+        self.path.iter_mut().for_each(Path::allow_passing);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }

@@ -117,6 +117,30 @@ pub async fn the_calls_of_an_ordered_server_take_no_flow(over: &'static Over) {
     }
 }
 
+pub async fn no_call_passes_a_byte_stream_of_an_ordered_server(over: &'static Over) {
+    force_flows(4);
+    let scene = ordered(over, DispatcherConfig::default()).await;
+    open_flows(&scene, 4).await;
+    scene.proxy.holds.send_replace(true);
+
+    let mut ends = scene.byte_stream().await;
+    for _ in 0..2 {
+        let [writer, reader] = &mut ends;
+        for number in 0..3 {
+            writer.send(content(number, MESSAGE)).await.unwrap();
+        }
+        echo(scene.client.clone(), 0, 10).await.unwrap();
+
+        for number in 0..3 {
+            tokio::select! {
+                message = reader.next() => assert!(message.unwrap().unwrap() == content(number, MESSAGE)),
+                () = until("ever", || scene.proxy.held.load(SeqCst) > 0) => panic!("a call has passed message {number}"),
+            }
+        }
+        ends.reverse();
+    }
+}
+
 pub async fn a_stream_that_waits_for_the_network_tries_more_flows(over: &'static Over) {
     force_flows(1);
     let check = async |is_upload| {

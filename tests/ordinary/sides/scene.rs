@@ -1,12 +1,14 @@
 //! A concurrent server, a proxy in front of it, and a client whose calls check their bytes.
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Mutex};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use testkit::wait::until;
 use tokio::sync::watch;
+use ucrpc::raw::service::StreamOffer;
+use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::{CallContext, Channel, ChannelBuilder, Server, ServerBuilder, Status, Streaming};
 
 use super::proxy::Proxy;
@@ -37,6 +39,8 @@ pub struct State {
     pub waited: AtomicUsize,
     /// The number of messages of the last stream that a client has sent completely and in order.
     pub joined: AtomicUsize,
+    /// The server's end of the last byte stream.
+    pub accepted: Mutex<Option<ByteStream>>,
 }
 
 struct Service(Arc<State>);
@@ -57,6 +61,10 @@ impl Echo for Service {
         if request.fail_with == 1 {
             self.0.waited.fetch_add(1, SeqCst);
             _ = self.0.gate.subscribe().wait_for(|is_open| *is_open).await;
+        }
+        if request.payload == "byte stream" {
+            let stream = StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?;
+            *self.0.accepted.lock().unwrap() = Some(stream);
         }
         let attachment = match (cx.attachment_len(), request.sleep_ms as usize) {
             (0, len) => content(len, len),
@@ -149,6 +157,13 @@ impl Scene {
         for _ in 0..2 {
             download(self.client.clone(), 10).await.unwrap();
         }
+    }
+
+    /// Returns the client's and the server's end of a new byte stream.
+    pub async fn byte_stream(&self) -> [ByteStream; 2] {
+        let request = EchoRequest { payload: "byte stream".into(), ..EchoRequest::default() };
+        let (_, own) = self.client.echo(request).open_stream(StreamConfig::default()).await.unwrap();
+        [own, self.state.accepted.lock().unwrap().take().unwrap()]
     }
 
     pub async fn until_held(&self, directions: usize) {

@@ -59,7 +59,7 @@ impl ServerBuilder {
     ///
     /// Between hosts over TCP, a connection takes up to 16 while that raises its rate, and each stream spreads over all of them. Only for
     /// that purpose do ordered servers, and servers and channels with dispatchers of your choice, get side connections. Those run on the
-    /// dispatchers of the main connections, and an ordered server's carry only streams.
+    /// dispatchers of the main connections, and an ordered server's carry only typed streams.
     pub fn concurrent(mut self, concurrent: bool) -> Self {
         self.is_concurrent = concurrent;
         self
