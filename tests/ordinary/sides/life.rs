@@ -88,6 +88,20 @@ pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'
     assert!(is_connection_error(running.await.unwrap().unwrap_err().code()));
 }
 
+/// The request needs more than 4 s, and a stopping server closes a connection that has been silent for 2.3 s.
+pub async fn a_graceful_stop_answers_a_request_that_is_arriving(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.concurrent(false), |channel| channel).await;
+    echo(scene.client.clone(), 0, 10).await.unwrap();
+    scene.proxy.delays.lock().unwrap().main.up = 130;
+    let call = tokio::spawn(
+        scene.client.echo(EchoRequest::default()).attachment(content(0, LARGE)).max_attempts(1).into_future(),
+    );
+    until("the request has begun to arrive", || scene.proxy.on_main.load(SeqCst) > LARGE / 16).await;
+
+    scene.server.shutdown(LONG).await;
+    assert_eq!(call.await.unwrap().unwrap_err().code(), Code::ELOGOFF);
+}
+
 pub fn is_connection_error(code: Code) -> bool {
     [Code::ECLOSE, Code::ECONNRESET, Code::EEOF, Code::EFAILEDSOCKET].contains(&code)
 }
