@@ -1,16 +1,18 @@
 //! Side connections as the flows of a network. The servers are ordered, and both ends have dispatchers of their own, as in Python.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use testkit::wait::until;
+use testkit::wait::{Wait, until};
 use ucrpc::raw::__private::force_flows;
 use ucrpc::transport::PoolConfig;
 use ucrpc::{Channel, Dispatcher, DispatcherConfig, Status, Streaming};
 
 use super::life::is_connection_error;
 use super::proxy::Delay;
-use super::scene::{LARGE, MIB, Scene, content, echo, stream_down, stream_up};
+use super::scene::{LARGE, MIB, Scene, content, echo, port, serve, stream_down, stream_up};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient};
 use crate::serving::LONG;
 
@@ -161,6 +163,18 @@ pub async fn a_stream_that_waits_for_the_network_tries_more_flows(over: &'static
         }
     };
     tokio::join!(check(true), check(false));
+}
+
+/// If the failures before each flow added up, the backoff would soon be a minute.
+pub async fn flows_open_behind_a_load_balancer(over: &'static Over) {
+    force_flows(8);
+    let scene = ordered(over, DispatcherConfig::default()).await;
+    let other = serve(over, &Arc::default(), |server| server);
+    scene.proxy.others_to.store(port(&other), SeqCst);
+
+    let has_all = async || stream_up(scene.client.clone(), 2).await.is_ok() && scene.sides() == 8;
+    Wait::up_to(Duration::from_secs(60)).every(Duration::from_millis(100)).asking("all flows open", has_all).await;
+    assert!(other.stats().refused_side_connections >= 16);
 }
 
 pub async fn flows_keep_no_client_out_and_close_when_nobody_wants_them(over: &'static Over) {

@@ -32,6 +32,8 @@ pub struct Proxy {
     /// The port that main connections lead to, and the same for side connections.
     pub mains_to: AtomicU16,
     pub sides_to: AtomicU16,
+    /// Unless it is 0, two of three side connections lead to this port instead, as behind a load balancer.
+    pub others_to: AtomicU16,
     /// How many side connections have come.
     pub sides: AtomicUsize,
     /// The bytes that main connections have passed, and the same for side connections.
@@ -59,6 +61,7 @@ impl Proxy {
             port: listener.local_addr().unwrap().port(),
             mains_to: to.into(),
             sides_to: to.into(),
+            others_to: 0.into(),
             sides: 0.into(),
             on_main: 0.into(),
             on_sides: 0.into(),
@@ -100,7 +103,11 @@ impl Proxy {
         client.read_exact(&mut first).await?;
         let is_side = first == *b"UCRS";
         let side = is_side.then(|| self.sides.fetch_add(1, SeqCst));
-        let port = if is_side { &self.sides_to } else { &self.mains_to };
+        let port = match side {
+            Some(number) if number % 3 < 2 && self.others_to.load(SeqCst) > 0 => &self.others_to,
+            Some(_) => &self.sides_to,
+            None => &self.mains_to,
+        };
         let mut server = TcpStream::connect(("127.0.0.1", port.load(SeqCst))).await?;
         server.set_nodelay(true)?;
         client.set_nodelay(true)?;
