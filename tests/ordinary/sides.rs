@@ -27,6 +27,7 @@ pub const CASES: &[Case] = cases![
     only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
     a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],
     a_cut_side_connection_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
+    a_lost_keepalive_of_an_idle_side_connection_fails_no_call: &[CONCURRENT_TCP],
     a_graceful_stop_answers_a_request_that_is_arriving: &[TCP],
     an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
     the_main_connection_is_not_silent_while_its_side_connection_is_used: &[CONCURRENT_TCP],

@@ -88,6 +88,18 @@ pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'
     assert!(is_connection_error(running.await.unwrap().unwrap_err().code()));
 }
 
+pub async fn a_lost_keepalive_of_an_idle_side_connection_fails_no_call(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let running = tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
+    scene.proxy.swallows.store(true, SeqCst);
+    until("a keepalive is lost", || scene.proxy.swallowed.load(SeqCst) > 0).await;
+    scene.proxy.cut.notify_waiters();
+    until("the server has closed the side connection", || scene.sides() == 0).await;
+
+    scene.state.gate.send_replace(true);
+    running.await.unwrap().unwrap();
+}
+
 /// The request needs more than 4 s, and a stopping server closes a connection that has been silent for 2.3 s.
 pub async fn a_graceful_stop_answers_a_request_that_is_arriving(over: &'static Over) {
     let scene = Scene::with(over, |server| server.concurrent(false), |channel| channel).await;

@@ -1,6 +1,6 @@
 //! A TCP proxy that treats side connections differently from main ones.
 
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -46,6 +46,9 @@ pub struct Proxy {
     pub holds_from: AtomicUsize,
     /// How many directions of them have bytes that are held.
     pub held: AtomicUsize,
+    /// While this is true, side connections drop all that they read, and count the bytes in `swallowed`.
+    pub swallows: AtomicBool,
+    pub swallowed: AtomicUsize,
     /// Closes all side connections, and the same for main connections.
     pub cut: Notify,
     pub cut_mains: Notify,
@@ -69,6 +72,8 @@ impl Proxy {
             holds: watch::Sender::new(false),
             holds_from: 0.into(),
             held: 0.into(),
+            swallows: false.into(),
+            swallowed: 0.into(),
             cut: Notify::new(),
             cut_mains: Notify::new(),
             cut_one: Notify::new(),
@@ -136,6 +141,10 @@ impl Proxy {
         let is_side = side.is_some();
         let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
+            if is_side && self.swallows.load(SeqCst) {
+                self.swallowed.fetch_add(len, SeqCst);
+                continue;
+            }
             if side >= Some(self.holds_from.load(SeqCst)) && len > KEEP_ALIVE_LEN && *self.holds.borrow() {
                 self.held.fetch_add(1, SeqCst);
                 _ = self.holds.subscribe().wait_for(|holds| !holds).await;
