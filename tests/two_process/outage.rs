@@ -1,6 +1,7 @@
 //! An outage of 10 s between two hosts, with TLS. Each case has a server and a channel of its own, and all run at once.
 
 use std::io::{Read, Write};
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::LocalBoxFuture, future::join_all};
@@ -74,7 +75,14 @@ fn run(cases: &[Case], set_cut: fn(&Net, bool)) -> Outcome {
 
     let phase = watch::Sender::new(Phase::Before);
     let ready = Arc::new(Barrier::new(SCHEMES.len() * cases.len() + 1));
-    let bed = |scheme| Bed { scheme, net: net.clone(), tls: tls.clone(), phase: phase.clone(), ready: ready.clone() };
+    let bed = |scheme| Bed {
+        scheme,
+        net: net.clone(),
+        tls: tls.clone(),
+        phase: phase.clone(),
+        ready: ready.clone(),
+        sockets: Arc::default(),
+    };
     let cases = join_all(cases.iter().flat_map(|case| SCHEMES.map(|scheme| case(bed(scheme)))));
     let outage = async {
         ready.wait().await;
@@ -103,6 +111,8 @@ struct Bed {
     tls: Tls,
     phase: watch::Sender<Phase>,
     ready: Arc<Barrier>,
+    /// How many sockets the case's channels have made.
+    sockets: Arc<AtomicUsize>,
 }
 
 impl Bed {
@@ -136,7 +146,11 @@ impl Bed {
         let host = self.net.host(Host::B);
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = move || socket_with(AddressFamily::INET, SocketType::STREAM, flags, None);
-        config.sockets = Some(Arc::new(move |_| Ok(within(&host, socket)?)));
+        let count = self.sockets.clone();
+        config.sockets = Some(Arc::new(move |_| {
+            count.fetch_add(1, SeqCst);
+            Ok(within(&host, socket)?)
+        }));
         EchoClient::new(builder.transport(config).timeout(LONG).connect_lazy().unwrap())
     }
 
@@ -176,7 +190,7 @@ fn gated() -> EchoRequest {
     EchoRequest { sleep_ms: UNTIL_OPEN, ..EchoRequest::default() }
 }
 
-/// Long messages take a side connection.
+/// Long messages take a side connection, which stays.
 async fn a_stream_survives(bed: Bed, len: usize) {
     let (server, _, address) = bed.serve(Server::builder().concurrent(true));
     let mut chat = Chat::open(&bed.client(Channel::builder(address))).await;
@@ -190,8 +204,12 @@ async fn a_stream_survives(bed: Bed, len: usize) {
             sleep(Duration::from_millis(200)).await;
         }
     };
-    tokio::join!(bed.cut(), keep_busy);
-    chat.echo(len).await.unwrap();
+    let (sockets, ()) = tokio::join!(bed.cut().map(|()| bed.sockets.load(SeqCst)), keep_busy);
+    for _ in 0..5 {
+        chat.echo(len).await.unwrap();
+        sleep(Duration::from_millis(200)).await;
+    }
+    assert_eq!((bed.sockets.load(SeqCst), server.stats().side_connections), (sockets, u64::from(len > 100_000)));
 }
 
 /// A call that was abandoned in good times does not matter.
