@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::__private::{as_side, card_reads, connections};
+use ucrpc_transport::__private::{as_side, connections};
 use ucrpc_transport::{Address, Connection, ConnectionConfig, ConnectionInfo, Dispatcher, Transport};
 
 use super::balance::Subchannel;
@@ -11,7 +11,7 @@ use super::receive_buffers::ReceiveBuffers;
 use crate::side::{Dial, Role, SideDispatchers, Sides};
 
 impl ChannelInner {
-    /// The side connections of a new connection. `None` if it can have none, and its blocks need no pacing.
+    /// The side connections of a new connection. `None` if it can have none.
     pub(super) fn sides(
         &self,
         subchannel: &Arc<Subchannel>,
@@ -21,10 +21,7 @@ impl ChannelInner {
         if matches!(subchannel.endpoint.address, Address::UcxCm(_)) {
             return None;
         }
-        let Some(config) = self.side_config.clone() else {
-            card_reads(&main.sender())?;
-            return Sides::new(main.sender(), Role::Client(None, Box::new(|_| None)), self.connection.linger);
-        };
+        let config = self.side_config.clone()?;
 
         let (subchannel, buffers, linger) = (subchannel.clone(), buffers.clone(), config.linger);
         let dispatchers = if self.has_own_place { None } else { Some(SideDispatchers::of_channels().ok()?) };

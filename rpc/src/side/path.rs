@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Frame, SendError};
 
+use super::blocks::Blocks;
 use super::route::Route;
 use super::set::Sides;
 use super::{LARGE, LARGE_IN_STREAM};
@@ -22,7 +23,12 @@ const RETURN_AFTER: Duration = Duration::from_secs(1);
 /// Among flows, it must also have sent so many small frames in a row. On a slow link, it may only have waited for its window.
 const SMALL_BEFORE_RETURN: u8 = 16;
 
-pub(crate) struct Path {
+pub(crate) enum Path {
+    Calls(Blocks),
+    Stream(StreamPath),
+}
+
+pub(crate) struct StreamPath {
     sides: Arc<Sides>,
     route: Route,
     /// Later calls may pass the stream's frames even if the server is ordered.
@@ -33,27 +39,44 @@ pub(crate) struct Path {
 }
 
 impl Path {
-    pub(crate) fn unordered(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::Unordered, may_be_passed: true, large_at: None, small: 0 }
-    }
-
     pub(crate) fn of_stream(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::MAIN, may_be_passed: false, large_at: None, small: 0 }
+        Self::Stream(StreamPath { sides, route: Route::MAIN, may_be_passed: false, large_at: None, small: 0 })
     }
 
-    /// Lets the stream take side connections even if the server is ordered.
+    /// Lets a stream take side connections even if the server is ordered.
     pub(crate) fn allow_passing(&mut self) {
-        self.may_be_passed = true;
+        if let Self::Stream(stream) = self {
+            stream.may_be_passed = true;
+        }
     }
 
     /// Returns true if a small frame takes the main connection now.
     #[inline]
     pub(crate) fn is_main(&self) -> bool {
-        matches!(self.route, Route::Main { .. })
+        matches!(self, Self::Stream(StreamPath { route: Route::Main { .. }, .. }))
     }
 
     /// Sends a frame. [`SendError::Full`] also means that the stream is changing its connection.
+    #[inline]
     pub(crate) fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
+        match self {
+            Self::Calls(blocks) => blocks.send(frame),
+            Self::Stream(stream) => stream.send(frame, more),
+        }
+    }
+
+    /// Ready when it is worth sending again.
+    pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Self::Calls(blocks) => blocks.poll_capacity(cx),
+            Self::Stream(StreamPath { sides, route: Route::Main { .. }, .. }) => sides.main.poll_ready(cx).map(drop),
+            Self::Stream(StreamPath { sides, route, .. }) => sides.poll_ready(*route, cx),
+        }
+    }
+}
+
+impl StreamPath {
+    fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
         if let Route::Main { large } = &mut self.route {
             if frame.len() >= LARGE_IN_STREAM {
                 *large += frame.len();
@@ -86,13 +109,5 @@ impl Path {
             self.route = self.sides.return_stream(self.route).unwrap_or(self.route);
         }
         Ok(())
-    }
-
-    /// Ready when it is worth sending again.
-    pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
-        match self.route {
-            Route::Main { .. } => self.sides.main.poll_ready(cx).map(drop),
-            route => self.sides.poll_ready(route, cx),
-        }
     }
 }

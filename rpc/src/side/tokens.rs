@@ -30,7 +30,7 @@ pub(crate) struct Tokens {
     /// `None` if side connections stay on the dispatchers of the main ones.
     pub(crate) dispatchers: Option<Arc<SideDispatchers>>,
     /// The server is concurrent.
-    pub(super) takes_calls: bool,
+    pub(crate) takes_calls: bool,
     /// Its hash function has a secret key, so the time of a lookup says nothing about the tokens.
     offered: Mutex<HashMap<Token, Weak<dyn MainConnection>>>,
     /// The side connections that are open.

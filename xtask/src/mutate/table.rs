@@ -108,9 +108,9 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "unpaced-own-dispatcher",
-        file: "rpc/src/side/set.rs",
-        from: "is_eager || may_have_flows || may_pace",
-        to: "is_eager || may_have_flows",
+        file: "rpc/src/side/blocks.rs",
+        from: "sides.is_some() || pacer.is_some()",
+        to: "sides.is_some()",
         test: verbs!("card", "blocks/a_small_call_passes_a_deep_queue"),
     },
     Mutation {
