@@ -27,7 +27,10 @@ const FENCE: u32 = 5;
 const PASSED: u32 = 6;
 const STOP: u32 = 7;
 const ALIVE: u32 = 9;
-const FLOWS: u32 = 10;
+const OLD_FLOWS: u32 = 10;
+const FLOWS: u32 = 13;
+const RECEIPT: u32 = 14;
+const BROKEN: u32 = 15;
 
 const MIB: usize = 1 << 20;
 
@@ -41,6 +44,8 @@ struct Control {
     count: u64,
     #[prost(bytes = "vec", tag = "4")]
     token: Vec<u8>,
+    #[prost(bool, tag = "5")]
+    flag: bool,
 }
 
 impl Control {
@@ -68,19 +73,27 @@ struct ConcurrentServer {
     on: Dispatcher,
     /// How many handlers have made a response of 2 MiB.
     downloads: Arc<AtomicUsize>,
+    /// Each of those has a clone for as long as it exists.
+    responses: Arc<()>,
 }
 
 impl ConcurrentServer {
     fn new(settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         let (downloads, block) = (Arc::<AtomicUsize>::default(), Bytes::from(vec![7; 2 * MIB]));
-        let count = downloads.clone();
+        let (count, responses) = (downloads.clone(), Arc::new(()));
+        let alive = responses.clone();
         let service = Closures::default().with("first", move |mut context, _| {
             count.fetch_add(1, SeqCst);
-            context.set_attachment(block.clone());
+            context.set_attachment(Bytes::from_owner(Counted(block.clone(), alive.clone())));
             reply(context, b"")
         });
         let server = settings(Server::builder().service(service).concurrent(true)).listen("tcp://127.0.0.1:0");
-        Self { server: server.start().unwrap(), on: Dispatcher::spawn(DispatcherConfig::default()).unwrap(), downloads }
+        Self {
+            server: server.start().unwrap(),
+            on: Dispatcher::spawn(DispatcherConfig::default()).unwrap(),
+            downloads,
+            responses,
+        }
     }
 
     fn connect(&self, mut config: ConnectionConfig) -> Connection {
@@ -124,7 +137,7 @@ fn next(connection: &mut Connection) -> Option<Control> {
     let Ok(Step::Prpc(prpc)) = parse(&frame.head, &Limits::DEFAULT) else { panic!("{frame:?}") };
     let is_control = prpc.meta.response.is_none() && prpc.meta.correlation_id == 0;
     match is_control.then(|| Control::decode(&frame.head[prpc.layout.message_at()..]).unwrap()) {
-        Some(Control { kind: ALIVE | FLOWS, .. }) => next(connection),
+        Some(Control { kind: ALIVE | FLOWS | RECEIPT, .. }) => next(connection),
         other => other,
     }
 }
@@ -344,6 +357,51 @@ fn with_flows(bed: &ConcurrentServer, count: u64) -> (Connection, Vec<Connection
     }
     is_silent(&mut main);
     (main, flows)
+}
+
+/// Release 0.1.5 asks in this way. It repeats no frames, so each further flow would be one more way to lose its streams.
+#[test]
+fn a_client_that_cannot_repeat_frames_gets_no_flows() {
+    if !is_alone() {
+        return;
+    }
+    force_flows(4);
+    let bed = ConcurrentServer::new(|server| server);
+    let (mut main, offer) = bed.offered(ConnectionConfig::default());
+    main.blocking_send(Control { count: 16, ..Control::of(OLD_FLOWS) }.frame()).unwrap();
+    let _side = bed.join(ConnectionConfig::default(), &offer.token);
+    expect(&mut main, JOINED);
+    is_silent(&mut main);
+}
+
+/// A response that counts how many of its kind exist.
+struct Counted(Bytes, #[allow(dead_code, reason = "it is only counted")] Arc<()>);
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+#[test]
+fn a_client_that_sends_no_receipts_cannot_make_a_server_keep_all_responses() {
+    let bed = ConcurrentServer::new(|server| server);
+    let (mut main, offer) = bed.offered(ConnectionConfig::default());
+    let mut side = bed.connect(as_side(ConnectionConfig::default()));
+    side.blocking_send(Control { token: offer.token, flag: true, ..Control::of(JOIN) }.frame()).unwrap();
+    expect(&mut main, JOINED);
+
+    for _ in 0..60 {
+        main.blocking_send(request("first", 0, b"")).unwrap();
+        while side.blocking_recv().unwrap().len() < MIB as u64 {}
+    }
+    // The limit is 64 MiB. Add the last response, one that crosses the limit, and the two references of the test itself.
+    let kept = Arc::strong_count(&bed.responses);
+    assert!((32..=36).contains(&kept), "{kept}");
+
+    main.blocking_send(Control { side: offer.side, count: 0, ..Control::of(BROKEN) }.frame()).unwrap();
+    while main.blocking_recv().is_ok() {}
+    bed.check_others();
 }
 
 /// A message for an unknown stream, whose turn has 283 bytes.

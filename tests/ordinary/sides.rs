@@ -3,10 +3,11 @@
 mod flows;
 pub mod life;
 pub mod proxy;
+mod repeats;
 pub mod scene;
 mod traffic;
 
-use self::{flows::*, life::*, traffic::*};
+use self::{flows::*, life::*, repeats::*, traffic::*};
 use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, TCP, VERBS, cases};
 
 /// Default dispatchers would share memory on `auto://`. So the scene uses `ucx://` in a guest, and UCX may use only its device.
@@ -26,7 +27,10 @@ pub const CASES: &[Case] = cases![
     a_burst_of_large_responses_meets_backpressure_and_no_limit: &[CONCURRENT_TCP, CONCURRENT_SHM],
     only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
     a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],
-    a_cut_side_connection_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
+    a_call_whose_request_or_response_is_lost_runs_once: &[CONCURRENT_TCP],
+    a_loan_that_was_taken_back_is_sent_again_as_it_was: &[CONCURRENT_TCP],
+    streams_keep_their_order_while_flows_break_again_and_again: &[CONCURRENT_TCP],
+    without_repeats_a_cut_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
     a_lost_keepalive_of_an_idle_side_connection_fails_no_call: &[CONCURRENT_TCP],
     a_graceful_stop_answers_a_request_that_is_arriving: &[TCP],
     an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
@@ -36,7 +40,7 @@ pub const CASES: &[Case] = cases![
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
     without_locked_memory_for_it_no_side_connection_opens: &[RC],
     the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader: &[TCP],
-    a_flow_that_loses_a_message_fails_its_stream: &[TCP],
+    a_stream_whose_flows_break_while_frames_wait_for_their_turn_goes_on: &[TCP],
     the_calls_of_an_ordered_server_take_no_flow: &[TCP],
     no_call_passes_a_byte_stream_of_an_ordered_server: &[TCP],
     a_stream_that_waits_for_the_network_tries_more_flows: &[TCP],

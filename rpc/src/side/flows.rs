@@ -40,6 +40,9 @@ pub(super) struct Flows {
     /// How many this side has last asked for, and the same for the peer. A peer that never says is of an older release.
     pub(super) told: Option<usize>,
     pub(super) heard: Option<usize>,
+    pub(super) is_peer_ordered: bool,
+    /// A typed stream has sent large frames since the connection was last idle.
+    pub(super) has_typed_stream: bool,
     /// How many a server keeps because their threads were busy.
     pub(super) for_threads: usize,
     pub(super) main: Meter,
@@ -49,10 +52,19 @@ pub(super) struct Flows {
 impl Flows {
     pub(super) fn new(now: Instant) -> Self {
         let (main, places) = (Meter::default(), HeldPlaces { of: PLACES.get(), count: 0 });
-        Self { growth: Growth::new(now), told: None, heard: None, for_threads: 0, main, places }
+        Self {
+            growth: Growth::new(now),
+            told: None,
+            heard: None,
+            is_peer_ordered: false,
+            has_typed_stream: false,
+            for_threads: 0,
+            main,
+            places,
+        }
     }
 
-    /// Returns true if both ends know flows and turns.
+    /// Returns true if both ends know flows and turns, and repeat lost frames.
     pub(super) fn are_agreed(&self) -> bool {
         self.heard.is_some()
     }

@@ -23,7 +23,8 @@ pub(super) trait MainConnection: Send + Sync {
     fn info(&self) -> Option<&ConnectionInfo>;
 
     /// Takes the connection that has shown `token`. Returns false if that is not on offer any more.
-    fn adopt(&self, token: &Token, connection: Connection) -> bool;
+    /// With `repeats`, the client repeats the frames that it loses.
+    fn adopt(&self, token: &Token, repeats: bool, connection: Connection) -> bool;
 }
 
 pub(crate) struct Tokens {
@@ -83,7 +84,7 @@ impl Tokens {
         let first = until(&on, Some(Instant::now() + TOKEN_TIMEOUT), connection.recv()).await;
         let (sender, token) = (connection.sender(), first.and_then(|frame| Control::of_frame(&frame.ok()?)));
         let joined = match token {
-            Some(Control::Join { token }) => self.join(&token, connection),
+            Some(Control::Join { token, repeats }) => self.join(&token, repeats, connection),
             _ => Err("it has shown no token"),
         };
         if let Err(reason) = joined {
@@ -93,13 +94,13 @@ impl Tokens {
         }
     }
 
-    fn join(&self, token: &Token, connection: Connection) -> Result<(), &'static str> {
+    fn join(&self, token: &Token, repeats: bool, connection: Connection) -> Result<(), &'static str> {
         const UNKNOWN: &str = "its token is not from this server, or was used before";
         let main = self.offered.lock().get(token).and_then(Weak::upgrade).ok_or(UNKNOWN)?;
         if !main.info().zip(connection.info()).is_some_and(|(main, side)| is_same_peer(main, side)) {
             return Err("its address, process, certificate or transport is not that of the main connection");
         }
-        if main.adopt(token, connection) { Ok(()) } else { Err(UNKNOWN) }
+        if main.adopt(token, repeats, connection) { Ok(()) } else { Err(UNKNOWN) }
     }
 }
 

@@ -10,7 +10,6 @@ use ucrpc::raw::__private::force_flows;
 use ucrpc::transport::PoolConfig;
 use ucrpc::{Channel, Dispatcher, DispatcherConfig, Status, Streaming};
 
-use super::life::is_connection_error;
 use super::proxy::Delay;
 use super::scene::{LARGE, MIB, Scene, content, echo, port, serve, stream_down, stream_up};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient};
@@ -91,15 +90,15 @@ pub async fn the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader(ove
     }
 }
 
-pub async fn a_flow_that_loses_a_message_fails_its_stream(over: &'static Over) {
+pub async fn a_stream_whose_flows_break_while_frames_wait_for_their_turn_goes_on(over: &'static Over) {
     force_flows(4);
     let scene = ordered(over, DispatcherConfig::default()).await;
     open_flows(&scene, 4).await;
 
     let chat = chat_past_a_held_flow(&scene).await;
     scene.proxy.cut.notify_waiters();
-    let status = chat.await.unwrap_err();
-    assert!(is_connection_error(status.code()), "{status:?}");
+    scene.proxy.holds_from.store(usize::MAX, SeqCst);
+    chat.await.unwrap();
 }
 
 pub async fn the_calls_of_an_ordered_server_take_no_flow(over: &'static Over) {

@@ -62,8 +62,16 @@ pub async fn a_refused_side_connection_costs_only_the_gain(over: &'static Over) 
     assert_eq!((stats.connects, stats.failed_connects, stats.failed, stats.retries), (1, 0, 0, 0));
 }
 
-pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'static Over) {
-    let scene = Scene::new(over).await;
+/// A scene whose side connections repeat no frames, as with a peer of release 0.1.5. One is open.
+async fn without_repeats(over: &Over) -> Scene {
+    let scene = Scene::with(over, |server| server, |channel| channel).await;
+    scene.proxy.hides_repeats.store(true, SeqCst);
+    scene.open_side().await;
+    scene
+}
+
+pub async fn without_repeats_a_cut_fails_calls_only_if_frames_were_lost(over: &'static Over) {
+    let scene = without_repeats(over).await;
     let start = || tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
     let running = start();
     echo(scene.client.clone(), 0, LARGE).await.unwrap();
@@ -80,7 +88,7 @@ pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'
         scene.until_held(held + 1).await;
         scene.proxy.cut.notify_waiters();
         let status = lost.await.unwrap().unwrap_err();
-        assert!(is_connection_error(status.code()), "{status}");
+        assert!(is_connection_error(status.code()) && status.message().contains("lost frames"), "{status}");
         scene.proxy.holds.send_replace(false);
         until("the main connection has ended", || scene.server.connection_infos().is_empty()).await;
         scene.open_side().await;
@@ -89,9 +97,9 @@ pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'
 }
 
 pub async fn a_lost_keepalive_of_an_idle_side_connection_fails_no_call(over: &'static Over) {
-    let scene = Scene::new(over).await;
+    let scene = without_repeats(over).await;
     let running = tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
-    scene.proxy.swallows.store(true, SeqCst);
+    scene.proxy.swallows_below.store(1, SeqCst);
     until("a keepalive is lost", || scene.proxy.swallowed.load(SeqCst) > 0).await;
     scene.proxy.cut.notify_waiters();
     until("the server has closed the side connection", || scene.sides() == 0).await;

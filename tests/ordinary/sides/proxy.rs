@@ -46,9 +46,11 @@ pub struct Proxy {
     pub holds_from: AtomicUsize,
     /// How many directions of them have bytes that are held.
     pub held: AtomicUsize,
-    /// While this is true, side connections drop all that they read, and count the bytes in `swallowed`.
-    pub swallows: AtomicBool,
+    /// Side connections with lower numbers drop all that they read, and count the bytes in `swallowed`.
+    pub swallows_below: AtomicUsize,
     pub swallowed: AtomicUsize,
+    /// While this is true, the server's offers say that it repeats no frames, as those of release 0.1.5 do.
+    pub hides_repeats: AtomicBool,
     /// Closes all side connections, and the same for main connections.
     pub cut: Notify,
     pub cut_mains: Notify,
@@ -72,8 +74,9 @@ impl Proxy {
             holds: watch::Sender::new(false),
             holds_from: 0.into(),
             held: 0.into(),
-            swallows: false.into(),
+            swallows_below: 0.into(),
             swallowed: 0.into(),
+            hides_repeats: false.into(),
             cut: Notify::new(),
             cut_mains: Notify::new(),
             cut_one: Notify::new(),
@@ -141,7 +144,10 @@ impl Proxy {
         let is_side = side.is_some();
         let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
-            if is_side && self.swallows.load(SeqCst) {
+            if !is_side && self.hides_repeats.load(SeqCst) {
+                hide_repeats(&mut buffer[..len]);
+            }
+            if side.is_some_and(|number| number < self.swallows_below.load(SeqCst)) {
                 self.swallowed.fetch_add(len, SeqCst);
                 continue;
             }
@@ -162,5 +168,13 @@ impl Proxy {
             to.write_all(&buffer[..len]).await?;
         }
         Ok(())
+    }
+}
+
+/// Clears the field 5 that follows the token of an offer.
+fn hide_repeats(bytes: &mut [u8]) {
+    let is_offer = |it: &[u8]| matches!(it, [0x22, 16, .., 0x28, 1]);
+    if let Some(at) = bytes.windows(20).position(is_offer) {
+        bytes[at + 19] = 0;
     }
 }

@@ -1,6 +1,5 @@
 use std::collections::VecDeque;
 
-use super::turns::WINDOW;
 use super::*;
 
 const TICK: Duration = Duration::from_millis(250);
