@@ -45,6 +45,7 @@ pub const CASES: &[Case] = cases![
     no_call_passes_a_byte_stream_of_an_ordered_server: &[TCP],
     a_stream_that_waits_for_the_network_tries_more_flows: &[TCP],
     flows_open_behind_a_load_balancer: &[TCP],
+    a_refused_connection_gives_half_of_the_flows_back: &[TCP],
     flows_keep_no_client_out_and_close_when_nobody_wants_them: &[TCP],
     a_variable_limits_the_flows_of_a_process: &[FEW_FLOWS],
     busy_side_connections_get_more_threads: &[],

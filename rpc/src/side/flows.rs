@@ -12,6 +12,9 @@ use ucrpc_transport::{Sender, lock::Mutex};
 /// To choose among flows, a sender asks the kernel about each at most this often.
 const READING_LASTS: Duration = Duration::from_millis(1);
 
+/// For this long after a refused connection, a client leaves half of what it had to other programs.
+const CEILING_LASTS: Duration = Duration::from_secs(60);
+
 /// The most extra flows of this process.
 static MAX_EXTRA: LazyLock<usize> = LazyLock::new(|| {
     let Some(text) = std::env::var_os("UCRPC_MAX_FLOWS").filter(|text| !text.is_empty()) else { return Places::MAX };
@@ -45,6 +48,8 @@ pub(super) struct Flows {
     pub(super) has_typed_stream: bool,
     /// How many a server keeps because their threads were busy.
     pub(super) for_threads: usize,
+    /// After a refused connection, a client has at most this many side connections until that time.
+    ceiling: Option<(usize, Instant)>,
     pub(super) main: Meter,
     pub(super) places: HeldPlaces,
 }
@@ -59,6 +64,7 @@ impl Flows {
             is_peer_ordered: false,
             has_typed_stream: false,
             for_threads: 0,
+            ceiling: None,
             main,
             places,
         }
@@ -72,6 +78,16 @@ impl Flows {
     /// How many this side wants for what it sends.
     pub(super) fn wanted(&self) -> usize {
         self.growth.wanted().max(FORCED.load(Relaxed))
+    }
+
+    /// A flow's TCP connection was refused while `open` others were open, so a firewall or a proxy allows no more.
+    pub(super) fn on_refusal(&mut self, open: usize, now: Instant) {
+        self.ceiling = Some(((open / 2).max(1), now + CEILING_LASTS));
+    }
+
+    /// The most side connections that there may be now.
+    pub(super) fn ceiling(&self, now: Instant) -> usize {
+        self.ceiling.filter(|(_, until)| now < *until).map_or(MAX_FLOWS, |(count, _)| count)
     }
 
     /// How many there should be for both directions.

@@ -176,6 +176,21 @@ pub async fn flows_open_behind_a_load_balancer(over: &'static Over) {
     assert!(other.stats().refused_side_connections >= 16);
 }
 
+pub async fn a_refused_connection_gives_half_of_the_flows_back(over: &'static Over) {
+    force_flows(8);
+    let scene = ordered(over, DispatcherConfig::default()).await;
+    open_flows(&scene, 8).await;
+    scene.proxy.close();
+    let is_closed = async || tokio::net::TcpStream::connect(("127.0.0.1", scene.proxy.port)).await.is_err();
+    Wait::up_to(LONG).asking("the proxy refuses connections", is_closed).await;
+
+    force_flows(16);
+    let has_half = async || stream_up(scene.client.clone(), 2).await.is_ok() && scene.sides() == 4;
+    Wait::up_to(Duration::from_secs(60)).asking("half of the flows close", has_half).await;
+    stream_down(scene.client.clone(), 20).await.unwrap();
+    assert_eq!(scene.sides(), 4);
+}
+
 pub async fn flows_keep_no_client_out_and_close_when_nobody_wants_them(over: &'static Over) {
     force_flows(16);
     let scene = ordered(over, DispatcherConfig::default().max_connections(2)).await;

@@ -57,7 +57,7 @@ impl ServerBuilder {
     /// If one breaks, the calls go on. Frames that it has lost are sent again over TCP, unless the peer has release 0.1.5 or older.
     /// Otherwise such a loss ends the main connection. While 64 MiB of large responses wait for a client, the server reads none of its requests.
     ///
-    /// Between hosts over TCP, a connection takes up to 16 while that raises its rate, and each stream spreads over all of them. Only for
+    /// Between hosts over TCP, a connection takes up to 16 if that doubles its rate, and each stream spreads over all of them. Only for
     /// that purpose do ordered servers, and servers and channels with dispatchers of your choice, get side connections. Those run on the
     /// dispatchers of the main connections, and an ordered server's carry only typed streams.
     pub fn concurrent(mut self, concurrent: bool) -> Self {

@@ -51,11 +51,22 @@ impl World {
 }
 
 #[test]
-fn flows_double_until_the_card_is_full() {
+fn all_flows_open_at_once_and_stay_only_if_they_double_the_rate() {
     for seed in 0..50 {
-        assert_eq!(World::new(seed, 600.0, 12_000.0).run(15), (16, 16));
-        assert_eq!(World::new(seed, 600.0, 2400.0).run(600), (4, 8));
-        assert_eq!(World::new(seed, 600.0, 600.0).run(600), (1, 2));
+        let mut world = World::new(seed, 600.0, 12_000.0);
+        assert!(world.run(1).1 > 1, "the trial begins within a second");
+        assert_eq!(world.run(5), (16, 16));
+        assert_eq!(World::new(seed, 600.0, 2400.0).run(600), (16, 16));
+        assert_eq!(World::new(seed, 600.0, 900.0).run(600), (1, 16));
+    }
+}
+
+#[test]
+fn flows_that_add_nothing_are_open_for_at_most_a_fifth_of_the_first_minute() {
+    for rate in [0.3, 1.0, 600.0] {
+        let mut world = World::new(1, rate, rate);
+        let seconds = (0..60).filter(|_| world.run(1).1 > 1).count();
+        assert!((1..=12).contains(&seconds), "{seconds} s at {rate} MB/s");
     }
 }
 
@@ -68,18 +79,16 @@ fn a_sender_that_does_not_wait_for_the_network_or_whose_peer_has_stopped_tries_n
 #[test]
 fn flows_close_when_they_have_become_useless_and_return_when_they_help() {
     let mut world = World::new(1, 600.0, 12_000.0);
-    for (demand, card, flows) in [(1e9, 12e3, 16), (1000.0, 12e3, 2), (1e9, 12e3, 16), (1e9, 500.0, 1), (0.0, 12e3, 1)]
-    {
+    for (demand, card, flows) in [(1e9, 12e3, 16), (700.0, 12e3, 1), (1e9, 12e3, 16), (1e9, 500.0, 1), (0.0, 12e3, 1)] {
         (world.demand, world.card) = (demand, card);
         assert_eq!(world.run(300).0, flows, "with a demand of {demand} on a card of {card}");
     }
 }
 
 #[test]
-fn a_sender_keeps_the_flows_that_it_gets_and_asks_again_later() {
+fn a_sender_keeps_the_flows_that_it_gets_and_takes_more_later() {
     let mut world = World { allowed: 3, ..World::new(1, 600.0, 12_000.0) };
     assert_eq!(world.run(3600), (3, 3));
-    assert!(world.growth.steps.len() <= 3);
 
     world.allowed = MAX_FLOWS;
     assert_eq!(world.run(600).0, MAX_FLOWS);
@@ -92,7 +101,7 @@ fn a_trial_waits_for_flows_whose_offers_are_behind_a_slow_queue() {
     world.run(5);
     for _ in 0..50 {
         world.run(1);
-        assert_eq!(world.growth.wanted(), 2);
+        assert_eq!(world.growth.wanted(), MAX_FLOWS);
     }
 }
 
