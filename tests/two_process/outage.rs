@@ -41,6 +41,7 @@ const IN_THE_SWITCH: &[Case] = &[
     |bed| an_abandoned_request_never_runs(bed).boxed_local(),
     |bed| clusters_and_keepalives_do_not_wait(bed).boxed_local(),
     |bed| calls_wait_with_the_setting_and_in_the_tunnel(bed).boxed_local(),
+    |bed| the_setting_covers_the_first_request(bed).boxed_local(),
     |bed| a_call_that_a_cluster_has_moved_never_runs_at_its_first_server(bed).boxed_local(),
     |bed| a_server_that_gives_up_drops_its_unread_requests(bed).boxed_local(),
     |bed| calls_wait_for_a_server_of_brpc_only_with_the_setting(bed).boxed_local(),
@@ -317,6 +318,37 @@ async fn calls_wait_with_the_setting_and_in_the_tunnel(bed: Bed) {
         call.await.unwrap().unwrap_or_else(|status| panic!("{}, call {number}: {status}", bed.scheme));
     }
     assert_eq!(Seen::get(&seen.started), calls.len() as u64);
+}
+
+/// A relay on the client's host passes the beginning of the request, and the rest only when the outage has begun.
+async fn the_setting_covers_the_first_request(bed: Bed) {
+    let (_server, seen, address) = bed.serve(Server::builder());
+    let behind: std::net::SocketAddr = address.split_once("://").unwrap().1.parse().unwrap();
+    let near = within(&bed.net.host(Host::B), || TcpListener::bind((Net::address(Host::B, false), 0)).unwrap());
+    let address = format!("{}://{}", bed.scheme, near.local_addr().unwrap());
+    let (net, phase, passed) = (bed.net.clone(), bed.phase.clone(), Arc::new(AtomicUsize::new(0)));
+    let count = passed.clone();
+    std::thread::spawn(move || -> std::io::Result<()> {
+        let (mut client, _) = near.accept()?;
+        let mut server = within(&net.host(Host::B), || std::net::TcpStream::connect(behind))?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+
+        count.store(std::io::copy(&mut (&client).take(100_000), &mut server)? as usize, SeqCst);
+        while *phase.borrow() == Phase::Before {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        std::io::copy(&mut client, &mut server).map(drop)
+    });
+
+    let client = bed.client(Channel::builder(address).outage_timeout(LONG));
+    let request = EchoRequest { payload: vec![7; 200_000].into(), ..EchoRequest::default() };
+    let call = tokio::spawn(client.echo(request).max_attempts(1).into_future());
+    until("the request has begun to arrive", || passed.load(SeqCst) > 0).await;
+    bed.cut().await;
+
+    call.await.unwrap().unwrap_or_else(|status| panic!("{}: {status}", bed.scheme));
+    assert_eq!(Seen::get(&seen.started), 1);
 }
 
 /// The first server waits for the client, and would take the request if the client's kernel still had it.

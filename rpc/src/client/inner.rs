@@ -131,6 +131,9 @@ impl ChannelInner {
         if outage::is_possible(&conn.sender) && !matches!(on.endpoint.address, Address::UcxCm(_)) {
             conn.update_rules(|rules| *rules = self.outage_rules(is_native));
         }
+        if matches!(on.endpoint.address, Address::Tcp(_)) {
+            conn.state_terms_first();
+        }
         if matches!(on.endpoint.address, Address::Auto(_)) {
             outage::watch_transfers(&conn.sender);
         }

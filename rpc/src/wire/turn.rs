@@ -1,33 +1,21 @@
 //! The field with which a frame on a side connection says where its turn starts. It comes first in the meta, whose decoders skip it.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use ucrpc_transport::__private::flows::Turn;
-use ucrpc_transport::small;
 
-use super::header::{FRAME_HEADER_LEN, Header};
+use super::first_field;
 
 /// The tag of the field 2044, a `fixed64`.
 const TAG: [u8; 2] = [0xe1, 0x7f];
-const FIELD_LEN: u32 = 10;
 
 /// Adds the field to the head of a frame. `None` if it has no header, or the frame would be too long for one.
 pub(crate) fn with_turn(head: &[u8], start: u64) -> Option<Bytes> {
-    let header = Header::decode(head)?;
-    let (body, meta) = (header.body.checked_add(FIELD_LEN)?, header.meta.checked_add(FIELD_LEN)?);
-
-    let mut out = small::buffer(head.len() + FIELD_LEN as usize);
-    out.put_slice(Header { body, meta, ..header }.encode().as_flattened());
-    out.put_slice(&TAG);
-    out.put_u64_le(start);
-    out.put_slice(&head[FRAME_HEADER_LEN..]);
-    Some(out.freeze())
+    first_field::insert(head, TAG, start)
 }
 
 /// The turn of the frame with this head, if it has one. The header says how long it is, because the transport may have skipped the body.
 pub(crate) fn turn_of(head: &[u8]) -> Option<Turn> {
-    let header = Header::decode(head).filter(|header| header.meta >= FIELD_LEN)?;
-    let start = head[FRAME_HEADER_LEN..].strip_prefix(&TAG)?.first_chunk()?;
-    Some(Turn::new(u64::from_le_bytes(*start), header.frame_len()))
+    first_field::read(head, TAG).map(|(header, start)| Turn::new(start, header.frame_len()))
 }
 
 /// For the fuzzer: reads the turn of any bytes, and checks that a new one comes back.

@@ -70,7 +70,14 @@ impl Negotiation {
         }
         match self.detect(cx)? {
             Some(Detected::Native) => Ok(None),
-            Some(Detected::Foreign(framer)) => Ok(Some(Next::foreign(framer))),
+            Some(Detected::Foreign(framer)) => {
+                self.socket
+                    .inbox
+                    .first_chunk()
+                    .into_iter()
+                    .for_each(|first| _ = cx.core.shared.first_bytes.set(*first));
+                Ok(Some(Next::foreign(framer)))
+            }
             None => self.wait(cx).map(Some),
         }
     }

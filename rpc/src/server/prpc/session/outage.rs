@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::outage::{
-    Load, MAX_PATIENCE, Terms, Verdict, confirm_leave, is_possible, set_patience, stuck_error,
+    Load, MAX_PATIENCE, Terms, Verdict, confirm_leave, first_bytes, is_possible, set_patience, stuck_error,
 };
 use ucrpc_transport::SendError;
 
@@ -12,7 +12,7 @@ use super::{Session, State};
 use crate::call::shutdown::ServerPhase;
 use crate::server::prpc::replies::Replies;
 use crate::server::prpc::tasks::CallTasks;
-use crate::wire::outage::OutageFrame;
+use crate::wire::outage::{OutageFrame, first_terms};
 
 /// How long a client that leaves has to close its connection. The server does not close first, because the end of a side connection or of an
 /// endpoint could overtake its confirmation.
@@ -41,6 +41,21 @@ impl Session {
 
     fn may_wait(&self, replies: &Replies) -> bool {
         replies.is_ucrpc && !self.server.has_own_keepalive && is_possible(&self.sender)
+    }
+
+    /// Grants the terms that a client has put into its first request, which may still be arriving.
+    pub(super) fn heed_first_terms(&mut self) {
+        let Some(terms) = first_terms(first_bytes(&self.sender)) else { return };
+        if self.server.has_own_keepalive || !is_possible(&self.sender) {
+            return;
+        }
+
+        let rules = self.outage.insert(Box::default());
+        rules.on_question(terms);
+        // The client has no question open, so it learns of the grant by an offer.
+        rules.on_answered();
+        set_patience(&self.sender, rules.patience());
+        _ = self.sender.try_send(OutageFrame::Offer(rules.patience()).to_frame());
     }
 
     /// The client's first stream is about to open.
