@@ -177,7 +177,9 @@ fn a_token_works_once_and_cannot_be_guessed() {
     bed.is_refused(plain(), &old.token);
 
     side.blocking_send(request("first", 0, b"")).unwrap();
-    assert!(side.blocking_recv().unwrap().len() > 2 * MIB as u64);
+    // On a busy machine, keepalives come first.
+    let mut frames = std::iter::repeat_with(|| side.blocking_recv().unwrap());
+    assert!(frames.find(|frame| frame.head != Control::of(ALIVE).frame()).unwrap().len() > 2 * MIB as u64);
 }
 
 #[test]
