@@ -63,9 +63,14 @@ fn all_flows_open_at_once_and_stay_only_if_they_double_the_rate() {
 
 #[test]
 fn flows_that_add_nothing_are_open_for_at_most_a_fifth_of_the_first_minute() {
-    for rate in [0.3, 1.0, 600.0] {
+    // A full link may let only one flow open in a second.
+    for (rate, per_second) in [(0.5, 16), (4.0, 1), (4.0, 16), (600.0, 16)] {
         let mut world = World::new(1, rate, rate);
-        let seconds = (0..60).filter(|_| world.run(1).1 > 1).count();
+        let has_flows = |_: &_| {
+            world.allowed = world.open + per_second;
+            world.run(1).1 > 1
+        };
+        let seconds = (0..60).filter(has_flows).count();
         assert!((1..=12).contains(&seconds), "{seconds} s at {rate} MB/s");
     }
 }
