@@ -62,6 +62,14 @@ fn all_flows_open_at_once_and_stay_only_if_they_double_the_rate() {
 }
 
 #[test]
+fn a_trial_goes_on_while_the_window_of_a_stream_allows_only_some_gain() {
+    let mut world = World::new(1, 600.0, 900.0);
+    assert_eq!(world.run(10), (16, 16));
+    world.card = 12_000.0;
+    assert_eq!(world.run(10), (16, 16));
+}
+
+#[test]
 fn flows_that_add_nothing_are_open_for_at_most_a_fifth_of_the_first_minute() {
     // A full link may let only one flow open in a second.
     for (rate, per_second) in [(0.5, 16), (4.0, 1), (4.0, 16), (600.0, 16)] {
