@@ -1,5 +1,7 @@
 //! A relay between clients and a server, over TCP or Unix sockets. A test decides what happens to each connection.
 
+mod pair;
+
 use std::{
     fmt::Display,
     io::{Read, Write},
@@ -14,6 +16,8 @@ use std::{
 
 use rustix::net::{RecvFlags, recv};
 use socket2::{SockAddr, SockFilter, Socket, Type};
+
+pub use self::pair::{Pair, Party};
 
 const BACKLOG: i32 = 1024;
 

@@ -32,11 +32,15 @@ impl Fabric {
         command.env(FABRIC, &self.0);
     }
 
-    /// Fails if the card has reported a fault, such as a dead key, or if the case has silently taken another transport.
+    /// Fails if the card has reported a fault, such as a dead key.
+    pub fn check_faults(&self) -> Result<(), String> {
+        let faults = fs::read_to_string(self.0.join("faults"));
+        faults.map_or(Ok(()), |faults| Err(format!("the card has reported faults:\n{faults}")))
+    }
+
+    /// Fails if the card has reported a fault, or if the case has silently taken another transport.
     pub fn judge(&self, case: &str) -> Result<(), String> {
-        if let Ok(faults) = fs::read_to_string(self.0.join("faults")) {
-            return Err(format!("the card has reported faults:\n{faults}"));
-        }
+        self.check_faults()?;
         // Hosts that a case has planted have other cards, and the case checks its paths itself.
         if self.sends() == 0 && !self.0.join("node1").exists() && !SEND_NOTHING.contains(&case) {
             return Err("nothing went over the card".to_owned());
