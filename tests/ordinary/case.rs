@@ -32,6 +32,9 @@ pub const UCX: Over = Over::of(backends::UCX_POSIX);
 /// RDMA in a guest of `cargo xtask rdma-vm`. `UCRPC_TEST_RDMA=1` runs these cases instead of the others.
 pub const VERBS: Over = Over { name: "verbs", listen: "auto://127.0.0.1:0", transport: "ucx", environment: &[], ..TCP };
 
+/// The simulated card. Its cases are ignored unless they run under `cargo xtask card`.
+pub const CARD: Over = Over { name: "card", ..VERBS };
+
 pub const TRANSPORTS: &[Over] = &[TCP, SHM, UCX];
 
 pub const CONCURRENT_TCP: Over = Over { name: "tcp+concurrent", server: |server| server.concurrent(true), ..TCP };

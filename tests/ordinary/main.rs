@@ -28,9 +28,10 @@ mod windows;
 use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::Trial;
-use testkit::{backends::in_guest, child, scale};
+use testkit::backends::{in_guest, on_card};
+use testkit::{child, scale};
 
-use self::case::{CONCURRENT_TCP, Case, EVERYWHERE, SHM, SPINNING, VERBS};
+use self::case::{CARD, CONCURRENT_TCP, Case, EVERYWHERE, SHM, SPINNING, VERBS};
 
 const CASES: &[&[Case]] = &[
     buffers::CASES,
@@ -68,14 +69,21 @@ fn trials() -> Vec<Trial> {
         let here = case.over.iter().filter(|over| (over.name == VERBS.name) == in_guest());
         let is_costly = scale::scaled(COSTLY.iter().any(|prefix| case.name.starts_with(prefix)), false);
         let here = here.filter(move |over| !is_costly || [SHM.name, CONCURRENT_TCP.name].contains(&over.name));
-        here.map(|over| child::trial(format!("{}/{}", over.name, case.name), over.environment))
+        here.map(|over| {
+            let trial = child::trial(format!("{}/{}", over.name, case.name), over.environment);
+            trial.with_ignored_flag(over.name == CARD.name && !on_card())
+        })
     });
     trials.collect()
 }
 
 fn run(over: &str, case: &str) {
-    let over =
-        EVERYWHERE.iter().chain(SPINNING).chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
+    let over = EVERYWHERE
+        .iter()
+        .chain(SPINNING)
+        .chain([&VERBS, &CARD])
+        .find(|known| known.name == over)
+        .expect("a known transport");
     let case = CASES.iter().copied().flatten().find(|known| known.name == case).expect("a known case");
     (case.run)(over);
 }

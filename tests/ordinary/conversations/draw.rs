@@ -1,5 +1,7 @@
 //! How proptest draws a session's plan.
 
+pub mod faults;
+
 use std::time::Duration;
 
 use proptest::collection::vec;
@@ -169,7 +171,7 @@ prop_compose! {
             // A frame that takes the wrong connection then overtakes those before it.
             side = Delay { up: main.up + 2, down: main.down + 2 };
         }
-        Round { conversations, delays: Delays { main, side, lag: 0 }, hangs, trouble, trouble_at }
+        Round { conversations, delays: Delays { main, side, lag: 0 }, hangs, trouble, trouble_at, ..Round::default() }
     }
 }
 
@@ -203,7 +205,7 @@ prop_compose! {
     ) -> Settings {
         Settings {
             limit, blocking, first_side, client_windows, server_windows, is_native, is_combined, pushes_streams, has_long_queues,
-            flows: 0,
+            ..Settings::default()
         }
     }
 }
@@ -275,7 +277,7 @@ prop_compose! {
             [settings.client_windows, settings.server_windows].map(|it| Windows { stream: it.stream, ..Windows::default() });
         Session {
             settings: Settings { limit: None, has_long_queues: true, client_windows, server_windows, ..settings },
-            rounds: vec![Round { conversations, delays: Delays::default(), hangs: false, trouble: None, trouble_at: 0 }],
+            rounds: vec![Round { conversations, ..Round::default() }],
         }
     }
 }

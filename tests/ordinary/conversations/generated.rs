@@ -12,19 +12,35 @@ use super::draw::{lagging_session, session, session_with_flows};
 use super::plan::Session;
 use super::round::Harm;
 use super::scene::{PlannedPair, has_sides};
+use super::script::prepare_region;
 use crate::case::{Over, TCP};
 
 impl Session {
     /// Returns the number of its conversations.
-    async fn run(&self, over: &'static Over, tls: Option<&Tls>) -> usize {
+    pub async fn run(&self, over: &'static Over, tls: Option<&Tls>) -> usize {
         let mut scene = PlannedPair::with(over, tls, self.settings).await;
+        if self.settings.has_region {
+            prepare_region(&scene).await;
+        }
+
         let (mut conversations, mut harm) = (0, Harm::None);
         for round in &self.rounds {
-            harm = harm.max(round.harm());
+            harm = harm.max(round.harm(self.settings));
             conversations += round.run(&mut scene, harm).await;
         }
         conversations
     }
+}
+
+pub fn variable(name: &str) -> Option<u32> {
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
+}
+
+/// Settings for TLS with which a process trusts itself.
+pub fn own_tls() -> Tls {
+    let authority = Authority::new("test");
+    let own = authority.issue_with(&[], |_| {});
+    Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap()
 }
 
 fn run_sessions(over: &'static Over, tls: Option<&Tls>) {
@@ -34,7 +50,6 @@ fn run_sessions(over: &'static Over, tls: Option<&Tls>) {
 }
 
 fn run_drawn(over: &'static Over, tls: Option<&Tls>, sessions: &impl Strategy<Value = Session>, count: u32) {
-    let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().expect("a number"));
     // Each kind of server gets other sessions.
     let seed = crc32c::crc32c_append(variable("UCRPC_SEED").unwrap_or(1), over.name.as_bytes());
     let config = Config {
@@ -59,10 +74,7 @@ pub async fn generated_conversations_agree_with_the_model(over: &'static Over) {
 }
 
 pub async fn generated_conversations_agree_with_the_model_inside_tls(over: &'static Over) {
-    let authority = Authority::new("test");
-    let own = authority.issue_with(&[], |_| {});
-    let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap();
-    tokio::task::block_in_place(|| run_sessions(over, Some(&tls)));
+    tokio::task::block_in_place(|| run_sessions(over, Some(&own_tls())));
 }
 
 pub async fn generated_conversations_wait_for_grants(over: &'static Over) {

@@ -13,13 +13,18 @@ use super::plan::{Conversation, Disturbance, Kind, Leader, Limit, Settings, Trou
 use super::play::{Seen, contents};
 use crate::sides::life::is_connection_error;
 
+/// Returns true if an error says that a connection has ended, or could not be opened.
+pub fn is_lost(status: &Status) -> bool {
+    is_connection_error(status.code()) || [Code::ECONNREFUSED, Code::ETIMEDOUT].contains(&status.code())
+}
+
 /// A conversation, and what else can affect it.
 #[derive(Clone, Copy)]
 pub struct Model<'a> {
     pub plan: &'a Conversation,
     pub settings: Settings,
     pub trouble: Option<Trouble>,
-    /// A cut has ended the main connection. One that has lost no frame of a side connection disturbs nothing.
+    /// The main connection may have ended. Losing any other connection is no cause of an error.
     pub is_broken: bool,
 }
 
@@ -113,8 +118,7 @@ impl Model<'_> {
             }
             _ => false,
         };
-        let is_lost = is_connection_error(status.code()) || status.code() == Code::ECONNREFUSED;
-        is_planned || self.is_cut_short() || (self.is_broken && is_lost)
+        is_planned || self.is_cut_short() || (self.is_broken && is_lost(status))
     }
 
     fn planned_end(&self) -> Result<(), Code> {
