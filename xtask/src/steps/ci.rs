@@ -94,6 +94,8 @@ pub(super) const STEPS: &[Step] = &[
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             // These have the default deadlines for handshakes. Under the limit, UCX starts quickly enough on a busy machine too.
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/card-conversations.sh",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+             cargo test --workspace --test ordinary -- card/generated_conversations",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
              prlimit --memlock=1073741824 cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
@@ -105,6 +107,8 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
             "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card sh xtask/scripts/card-conversations.sh",
+            "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+             cargo test --workspace --test ordinary -- card/generated_conversations",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 cargo xtask card \
              cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",
         ]),
@@ -137,6 +141,8 @@ pub(super) const STEPS: &[Step] = &[
              cargo test --workspace --test verbs -- keys/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- nothing_with_seed_1",
+            "UCRPC_SEED=23 UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
+             prlimit --memlock=1073741824 cargo test --workspace --test ordinary -- card/generated_conversations",
             "cargo xtask card --connectx cargo xtask rdma-report --output target/card/report.txt any-device/a_paused",
         ],
         long_adds: &[

@@ -266,6 +266,19 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "optimized",
+        about: "the contract and the generated conversations with faults, built with --release as users build their programs",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
+        lines: &[
+            "UCRPC_BACKENDS=tcp,shm,ucx-posix cargo test --release -p ucrpc --test contract -- --test-threads=$((2*$(nproc)))",
+            "cargo test --release -p ucrpc --test ordinary -- tcp/generated_conversations_keep_the_guarantees",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+             cargo test --release -p ucrpc --test ordinary -- card/generated_conversations",
+        ],
+        long: FULL_COUNTS,
+        ..STEP
+    },
+    Step {
         name: "hostile",
         about: "100,000 changed handshakes, 50,000 short clients over each transport, and 100,000 calls that time out; the short \
                 form has 10,000 handshakes and 1,000 clients",
