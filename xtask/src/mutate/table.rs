@@ -21,6 +21,11 @@ macro_rules! verbs {
     };
 }
 
+/// The lines that run the generated conversations with faults, over TCP and shared memory, and on the simulated card.
+const FAULTS: &str = "cargo test --workspace --test ordinary -- tcp/generated_conversations_keep_the_guarantees";
+const FAULTS_ON_CARD: &str = "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+                              cargo test --workspace --test ordinary -- card/generated_conversations";
+
 /// Faults in a crate come before those in the crates that depend on it, which saves builds.
 pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
@@ -50,6 +55,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         from: "self.congestion.start(now);",
         to: "",
         test: verbs!("card", "blocks/thousands_of_gets"),
+    },
+    Mutation {
+        name: "left-bytes",
+        file: "transport/proto/src/outage/rules.rs",
+        from: "self.has_had_byte_stream = self.role == Role::Single;",
+        to: "self.has_had_byte_stream = false;",
+        test: FAULTS_ON_CARD,
     },
     Mutation {
         name: "lost-bell",
@@ -94,6 +106,46 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         from: "&& !makes_completion_queues",
         to: "&& makes_completion_queues",
         test: verbs!("card --connectx", "devx/ucx_"),
+    },
+    Mutation {
+        name: "unpaired-reads",
+        file: "transport/src/link/ucx/pairing.rs",
+        from: "{ Some(paired) } else { None }",
+        to: "{ Some(paired) } else { Some(Paired { ep: self.id(), number: 0 }) }",
+        test: FAULTS_ON_CARD,
+    },
+    Mutation {
+        name: "early-repeat",
+        file: "transport/src/link/ucx/stuck.rs",
+        from: "self.say(&if core.is_accepted {",
+        to: "if !core.is_accepted {
+                 core.shared.outage.advance(Leave::Confirmed);
+                 return Err(error());
+             }
+             self.say(&if core.is_accepted {",
+        test: FAULTS_ON_CARD,
+    },
+    Mutation {
+        name: "free-retry",
+        file: "rpc/src/client/attempts/schedule.rs",
+        from: "self.policy_repeats(&stuck_error().into(), false) &&",
+        to: "(self.policy_repeats(&stuck_error().into(), false) || self.stats.attempts > 0) &&",
+        test: FAULTS_ON_CARD,
+    },
+    Mutation {
+        name: "unsent-frame",
+        file: "rpc/src/side/kept.rs",
+        from: "while let Some((_, kept)) = self.frames.front_mut() {",
+        to: "released.extend(self.pop());
+             while let Some((_, kept)) = self.frames.front_mut() {",
+        test: FAULTS,
+    },
+    Mutation {
+        name: "spread-bytes",
+        file: "rpc/src/side/path.rs",
+        from: "may_be_passed: false",
+        to: "may_be_passed: true",
+        test: FAULTS,
     },
     Mutation {
         name: "overtaking-end",
