@@ -1,10 +1,13 @@
 //! Loops over long lists of scalars, such as tokens.
 //!
 //! In the stable ABI, PyO3's iterator makes four calls into CPython for each item. These loops borrow the items, which takes one.
+//! They hold the list's lock meanwhile, because `PYTHON_GIL=0` overrides the module's request for the GIL. In a build of Python that
+//! always has the GIL, that lock costs nothing.
 
 use pyo3::{
     ffi,
     prelude::*,
+    sync::critical_section::with_critical_section,
     types::{PyInt, PyList, PyType},
 };
 
@@ -12,7 +15,8 @@ use pyo3::{
 ///
 /// # Safety
 ///
-/// No code of Python may run, and the GIL must be kept, while the iterator or one of its items is in use.
+/// While the iterator or one of its items is in use, the thread must stay attached and in the list's critical section, and must run no
+/// code of Python.
 unsafe fn leading(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> impl Iterator<Item = *mut ffi::PyObject> {
     (0..list.len()).map_while(move |index| {
         // SAFETY: by contract the list does not change, so it has this item and keeps it alive.
@@ -26,31 +30,33 @@ unsafe fn leading(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> impl It
 /// Returns true if all items have exactly this type.
 #[pyfunction]
 pub(crate) fn is_list_of(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> bool {
-    // SAFETY: counting runs no code of Python.
-    unsafe { leading(list, kind) }.count() == list.len()
+    // SAFETY: counting runs no code of Python, and ends within the critical section.
+    with_critical_section(list, || unsafe { leading(list, kind) }.count() == list.len())
 }
 
 /// Writes the integers of 64 bits at the start of a list, with commas between them. Returns their number.
 pub(super) fn write_integers(text: &mut Vec<u8>, list: &Bound<'_, PyList>) -> usize {
     let kind = list.py().get_type::<PyInt>();
-    let mut written = 0;
+    with_critical_section(list, || {
+        let mut written = 0;
 
-    // SAFETY: reading an exact `int` runs no code of Python.
-    for item in unsafe { leading(list, &kind) } {
-        let mut overflow = 0;
-        // SAFETY: the item is a live `int`, for which this raises nothing.
-        let number = unsafe { ffi::PyLong_AsLongLongAndOverflow(item, &raw mut overflow) };
-        if overflow != 0 {
-            break;
-        }
+        // SAFETY: reading an exact `int` runs no code of Python, and the loop ends within the critical section.
+        for item in unsafe { leading(list, &kind) } {
+            let mut overflow = 0;
+            // SAFETY: the item is a live `int`, for which this raises nothing.
+            let number = unsafe { ffi::PyLong_AsLongLongAndOverflow(item, &raw mut overflow) };
+            if overflow != 0 {
+                break;
+            }
 
-        if written > 0 {
-            text.push(b',');
+            if written > 0 {
+                text.push(b',');
+            }
+            write_digits(text, number);
+            written += 1;
         }
-        write_digits(text, number);
-        written += 1;
-    }
-    written
+        written
+    })
 }
 
 fn write_digits(text: &mut Vec<u8>, number: i64) {
