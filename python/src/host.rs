@@ -100,7 +100,7 @@ unsafe impl Sync for Host {}
 
 impl Host {
     fn local(&self) -> PyResult<&Local> {
-        let local = self.local.as_deref().filter(|_| THREAD.with(|thread| *thread == self.thread));
+        let local = self.local.as_deref().filter(|_| self.is_on_own_thread());
         local.ok_or_else(|| PyRuntimeError::new_err("the server is closed, or its loop has moved to another thread"))
     }
 
@@ -128,6 +128,12 @@ impl Host {
         dispatcher.handle().set_wait_policy(policy);
         let local = Local { dispatcher, spin, backoff: Cell::default() };
         Ok(Self { local: Some(ManuallyDrop::new(local)), thread: thread::current().id() })
+    }
+
+    /// True on the thread that has made it.
+    #[getter]
+    fn is_on_own_thread(&self) -> bool {
+        THREAD.with(|thread| *thread == self.thread)
     }
 
     /// Runs the dispatcher until there is a request. Returns `None` when the inbox is closed.
