@@ -1,6 +1,6 @@
 //! The options of a call, the memory that it lends, and its response.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
@@ -12,6 +12,7 @@ use ucrpc::{
 };
 
 use crate::{
+    cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
@@ -150,25 +151,35 @@ impl Prepared<RawMessage, RawMessage> {
 
 impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
     /// The operation that makes the call. `split` turns its result into the response and whatever else Python gets.
-    pub(crate) fn into_op<T, Rest>(self, split: fn(T) -> (RawResponse, Rest)) -> Op
+    pub(crate) fn into_op<T, Rest>(
+        self,
+        watch: Watch,
+        split: impl FnOnce(T) -> (RawResponse, Rest) + Send + 'static,
+    ) -> Op
     where
         Call<Channel, Req, Resp>: IntoFuture<Output = Result<T, Status>, IntoFuture: Send>,
         T: Send + 'static,
         Rest: for<'py> IntoPyObject<'py> + Send + 'static,
     {
         let Self { call, inherited, mut loans, has_arrays } = self;
-        let respond = async move { inherited.enter(|| call.into_future()).await.map(split) };
+        let start = move || inherited.enter(|| call.into_future());
         if !has_arrays {
-            return Op::new(async { respond.await.map(|(response, rest)| Received::new(rest, response, 0)) })
-                .light(true);
+            let work = async {
+                let (response, rest) = split(watch.guard(pin!(start())).await?);
+                Ok(Received::new(rest, response, 0))
+            };
+            return Op::new(work).light(true);
         }
         let cancellation = Cancellation::default();
         let signal = cancellation.clone();
         let work = async move {
             let received = signal.guard(async {
-                let (mut response, rest) = respond.await?;
-                let landed = loans.land(&mut response).await?;
-                Ok(Received::new(rest, response, landed))
+                let receiving = pin!(async {
+                    let (mut response, rest) = split(start().await?);
+                    let landed = loans.land(&mut response).await?;
+                    Ok(Received::new(rest, response, landed))
+                });
+                watch.guard(receiving).await
             });
             let received = received.await;
             loans.take_back().await;

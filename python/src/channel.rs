@@ -1,14 +1,17 @@
 //! A channel, and the four kinds of calls.
 
+use std::pin::pin;
+
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
 use ucrpc::{
     Address, Bytes, ChannelBuilder, RetryOn, RetryPolicy, Streaming,
-    raw::call::{RawMessage, RawResponse},
+    raw::call::RawMessage,
 };
 
 use crate::{
     batches,
     call::{Options, Prepared, split_message},
+    cancel_scope::CancelScope,
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     item::Item,
@@ -89,14 +92,11 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     Ok(builder)
 }
 
-fn split_stream(messages: Streaming<Item>) -> (RawResponse, Receiver) {
-    (messages.response().cloned().unwrap_or_default(), Receiver::new(messages))
-}
-
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Channel {
     inner: ucrpc::Channel,
     places: Places,
+    scope: CancelScope,
 }
 
 impl Channel {
@@ -116,15 +116,15 @@ impl Channel {
 #[pymethods]
 impl Channel {
     #[new]
-    fn new(py: Python<'_>, settings: Settings) -> PyResult<Self> {
+    fn new(py: Python<'_>, settings: Settings, scope: &CancelScope) -> PyResult<Self> {
         let builder = configure(&settings)?;
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
-        Ok(Self { inner, places: Places::of(&settings.addresses) })
+        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone() })
     }
 
     fn connected(&self) -> Op {
-        let channel = self.inner.clone();
-        Op::new(async move { channel.connected().await.map(|()| None::<bool>) })
+        let (channel, watch) = (self.inner.clone(), self.scope.watch());
+        Op::new(async move { watch.guard(pin!(channel.connected())).await.map(|()| None::<bool>) })
     }
 
     /// Named as the schemes of addresses.
@@ -146,11 +146,12 @@ impl Channel {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
                 let call = self.prepare(name, message, options, parent)?;
-                call.with_packed(packed).receive_directly().into_op(split_message)
+                call.with_packed(packed).receive_directly().into_op(self.scope.watch(), split_message)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
-                self.prepare::<_, RawMessage>(name, messages, options, parent)?.into_op(split_message)
+                self.prepare::<_, RawMessage>(name, messages, options, parent)?
+                    .into_op(self.scope.watch(), split_message)
             }
         })
     }
@@ -164,14 +165,17 @@ impl Channel {
         parent: Option<&Request>,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
+        let watch = self.scope.watch();
+        let split =
+            |messages: Many| (messages.response().cloned().unwrap_or_default(), Receiver::watched(messages, watch));
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
-                self.prepare::<_, Many>(name, message, options, parent)?.into_op(split_stream)
+                self.prepare::<_, Many>(name, message, options, parent)?.into_op(self.scope.watch(), split)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
-                self.prepare::<_, Many>(name, messages, options, parent)?.into_op(split_stream)
+                self.prepare::<_, Many>(name, messages, options, parent)?.into_op(self.scope.watch(), split)
             }
         })
     }

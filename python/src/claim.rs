@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     future::poll_fn,
+    pin::pin,
     sync::{
         Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -18,6 +19,7 @@ use pyo3::prelude::*;
 use ucrpc::transport::__private::PerProcess;
 
 use crate::{
+    cancel_scope::CancelScope,
     lock::lock,
     memory::{export::block_of, footprint::Footprint},
     op::Op,
@@ -137,15 +139,20 @@ impl Claim {
         granted.into_iter().for_each(Waker::wake);
     }
 
-    /// Ends when the claim no longer waits. Cancelling the operation keeps the place in the queue.
-    fn granted(&self) -> Op {
+    /// Ends when the claim no longer waits. Cancelling the operation or its `scope` keeps the place in the queue.
+    #[pyo3(signature = (scope = None))]
+    fn granted(&self, scope: Option<&CancelScope>) -> Op {
         let id = self.id;
-        Op::new(poll_fn(move |cx| {
+        let granted = poll_fn(move |cx| {
             let mut claims = lock(CLAIMS.get());
             let Some(waker) = claims.waker_of(id) else { return Poll::Ready(Ok(None::<bool>)) };
             *waker = Some(cx.waker().clone());
             Poll::Pending
-        }))
+        });
+        match scope.map(CancelScope::watch) {
+            Some(watch) => Op::new(async { watch.guard(pin!(granted)).await }),
+            None => Op::new(granted),
+        }
     }
 
     /// Gives up the memory, or the place in the queue.

@@ -4,8 +4,8 @@ use std::{
     future::poll_fn,
     pin::pin,
     process,
-    sync::{Arc, Mutex},
-    task::{Context, Poll, Waker},
+    sync::{Arc, Mutex, Weak},
+    task::{Context, Poll, Wake, Waker},
 };
 
 use pyo3::{exceptions::PyRuntimeError, prelude::*, types::PyBytes};
@@ -16,6 +16,7 @@ use ucrpc::{
 
 use crate::{
     batches::{BATCH, Batches},
+    cancel_scope::{Watch, cancelled},
     errors::{Failure, to_exception, to_status},
     item::Item,
     lock::lock,
@@ -72,18 +73,45 @@ impl Reading {
     }
 }
 
+/// Waking it cancels a stream that has not ended, even if nobody is reading that.
+struct Canceller(Weak<Mutex<Reading>>);
+
+impl Wake for Canceller {
+    fn wake(self: Arc<Self>) {
+        let Some(reading) = self.0.upgrade() else { return };
+        let mut reading = lock(&reading);
+        let Some(messages) = reading.messages.take() else { return };
+        if !matches!(reading.next, Some(Err(_))) {
+            reading.next = Some(Err(cancelled()));
+        }
+        let reader = reading.reader.take();
+        drop(reading);
+
+        drop(messages);
+        reader.into_iter().for_each(Waker::wake);
+    }
+}
+
 /// It has one reader at a time, which awaits `ready` and then calls `pop`. asyncio can still cancel a task whose operation has
 /// ended, so an operation that returned the message would lose it.
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Receiver {
     reading: Arc<Mutex<Reading>>,
     process: u32,
+    _watch: Option<Watch>,
 }
 
 impl Receiver {
     pub(crate) fn new(messages: Streaming<Item>) -> Self {
         let reading = Reading { messages: Some(messages), ..Reading::default() };
-        Self { reading: Arc::new(Mutex::new(reading)), process: process::id() }
+        Self { reading: Arc::new(Mutex::new(reading)), process: process::id(), _watch: None }
+    }
+
+    /// The replies to a call, which fail when the scope of `watch` is cancelled.
+    pub(crate) fn watched(messages: Streaming<Item>, mut watch: Watch) -> Self {
+        let receiver = Self::new(messages);
+        watch.register(&Arc::new(Canceller(Arc::downgrade(&receiver.reading))).into());
+        Self { _watch: Some(watch), ..receiver }
     }
 
     /// Takes the messages, so that ucrpc sends them.

@@ -143,9 +143,14 @@ class AsyncChannel(Caller):
         """
         await finish((self._native or self._reopen()).connected())
 
-    async def close(self) -> None:
-        """Refuses further calls. The connections close when the calls and streams in flight have ended."""
-        self._close()
+    async def close(self, *, cancel: bool = False) -> None:
+        """Refuses further calls. The connections close when the calls and streams in flight have ended.
+
+        With `cancel`, those calls and streams raise `Cancelled` in every task, and their handlers are cancelled. This
+        does not wait for them, so the arrays of a call are free only when that call has raised. It also works after an
+        earlier `close`. The end of an `async with` block closes without `cancel`.
+        """
+        self._close(cancel)
 
     async def __aenter__(self) -> Self:
         return self

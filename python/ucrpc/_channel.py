@@ -226,9 +226,14 @@ class Channel(Caller):
         """
         (self._native or self._reopen()).connected().wait()
 
-    def close(self) -> None:
-        """Refuses further calls. The connections close when the calls and streams in flight have ended."""
-        self._close()
+    def close(self, *, cancel: bool = False) -> None:
+        """Refuses further calls. The connections close when the calls and streams in flight have ended.
+
+        With `cancel`, those calls and streams raise `Cancelled` in every thread, and their handlers are cancelled. This
+        does not wait for them, so the arrays of a call are free only when that call has raised. It also works after an
+        earlier `close`. The end of a `with` block closes without `cancel`.
+        """
+        self._close(cancel)
 
     def __enter__(self) -> Self:
         return self

@@ -101,7 +101,7 @@ class DeadlineExceeded(RpcError, TimeoutError):
 
 
 class Cancelled(RpcError):
-    """The other side has cancelled the call."""
+    """The other side has cancelled the call, or this one has closed its channel with `cancel=True`."""
 
     _codes = (_errno.ECANCELED,)
 

@@ -55,7 +55,9 @@ class Owner:
 _running: dict[_native.Claim, tuple[Owner, Context]] = {}
 
 
-def wait_as_client(claim: _native.Claim, served: Context | None, limit: float) -> Steps[float]:
+def wait_as_client(
+    claim: _native.Claim, served: Context | None, limit: float, scope: _native.CancelScope
+) -> Steps[float]:
     """Waits for at most `limit` seconds, and returns how many have passed. `served` is the context of the caller."""
     start = time.monotonic()
     candidates = _possible_parents(claim, served)
@@ -66,7 +68,7 @@ def wait_as_client(claim: _native.Claim, served: Context | None, limit: float) -
     # Both calls must still have time to succeed.
     times_left = [limit, *(it for _, cx in candidates.values() if (it := cx.time_left) is not None)]
     patience = min(PATIENCE, min(times_left) / 2 if candidates else limit)
-    if not (yield from _is_granted(claim, patience)):
+    if not (yield from _is_granted(claim, patience, scope)):
         for parent, (owner, _) in candidates.items():
             if claim.overlaps(parent):
                 owner.note_thread()
@@ -74,7 +76,7 @@ def wait_as_client(claim: _native.Claim, served: Context | None, limit: float) -
         if claim.is_waiting and patience == PATIENCE:
             _note_long_wait()
 
-        if not (yield from _is_granted(claim, start + limit - time.monotonic())):
+        if not (yield from _is_granted(claim, start + limit - time.monotonic(), scope)):
             error = DeadlineExceeded(f"another call has owned the memory of into until the deadline: {_REMEDY}")
             error.did_not_run = True
             raise error
@@ -88,9 +90,9 @@ def _possible_parents(claim: _native.Claim, served: Context | None) -> dict[_nat
     return {other: it for other, it in _running.copy().items() if claim.overlaps(other)}
 
 
-def _is_granted(claim: _native.Claim, seconds: float) -> Steps[bool]:
+def _is_granted(claim: _native.Claim, seconds: float, scope: _native.CancelScope) -> Steps[bool]:
     try:
-        yield claim.granted() if seconds == math.inf else Timed(claim.granted(), seconds)
+        yield claim.granted(scope) if seconds == math.inf else Timed(claim.granted(scope), seconds)
     except TimeoutError:
         return False
     return True
