@@ -396,7 +396,7 @@ with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
 """
 
 
-@pytest.mark.parametrize("build", [it for it in ("today", "768573b6") if it in PYTHONS])
+@pytest.mark.parametrize("build", PYTHONS)
 def test_a_server_without_pieces_gets_whole_messages(build: str) -> None:
     with start(*PYTHONS[build], "-c", WITHOUT_PIECES) as child:
         channel = ucrpc.Channel(child.address, timeout=PATIENCE, max_message=HUGE)
@@ -423,10 +423,13 @@ else:
         print(server.address, flush=True)
         sys.stdin.read()
 """
-PAIRS = [("today", "today"), ("today", "b3e077ae"), ("b3e077ae", "today")]
+# These are the releases that this run has built, except the first, which has no typed services. Those up to b3e077ae
+# know no batches.
+WITH_PIECES = [it for it in PYTHONS if it != "768573b6"]
+PAIRS = [(client, server) for client in WITH_PIECES for server in WITH_PIECES if "today" in (client, server)]
 
 
-@pytest.mark.parametrize(("client", "server"), [it for it in PAIRS if set(it) <= PYTHONS.keys()])
+@pytest.mark.parametrize(("client", "server"), PAIRS)
 def test_pieces_travel_over_ucx_whether_or_not_the_peer_knows_batches(client: str, server: str) -> None:
     with start(*PYTHONS[server], "-c", ECHOES) as child:
         run(*PYTHONS[client], "-c", ECHOES, child.address)
