@@ -23,7 +23,7 @@ SERVICE = "sharded.Rank"
 BUCKET_BYTES = 8 << 20
 # The size of the largest dtype.
 ALIGNMENT = 16
-# In seconds. A rank that hangs fails a pull after this time.
+# In seconds, for connecting to a rank and for each call to it. The deadline of the whole pull may end either earlier.
 READ_TIMEOUT = 60
 
 Box = tuple[tuple[int, int], ...]
@@ -172,11 +172,15 @@ class Read:
 
 @contextlib.contextmanager
 def _naming(offer: Offer) -> Iterator[None]:
-    """The worker's caller would otherwise take a rank's failure for that of the worker."""
+    """The worker's caller would otherwise take a rank's failure for that of the worker.
+
+    A timeout may also be that of the whole pull, which any rank can meet, so its text does not blame this one.
+    """
     try:
         yield
     except ucrpc.RpcError as error:
-        raise type(error)(f"the rank at {offer.address}: {error.message}", code=error.code) from error
+        prefix = "the time ran out while waiting for " if isinstance(error, ucrpc.DeadlineExceeded) else ""
+        raise type(error)(f"{prefix}the rank at {offer.address}: {error.message}", code=error.code) from error
 
 
 @contextlib.contextmanager

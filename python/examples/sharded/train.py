@@ -35,8 +35,9 @@ class Publisher:
 
             pulls = {address: ucrpc.future(it.pull, step, offers) for address, it in self.workers.items()}
             for address, pull in pulls.items():
+                # After a timeout, the worker may still have got the whole step.
                 error = pull.exception()
-                print(f"{address} has missed step {step}: {error}" if error else f"{address} serves step {step}")
+                print(f"{address} has not confirmed step {step}: {error}" if error else f"{address} serves step {step}")
             dist.barrier(self._group)
 
     def close(self) -> None:
