@@ -87,6 +87,8 @@ impl<Req, Resp> Prepared<Req, Resp> {
         let Some((service, method)) = name.rsplit_once('/') else {
             return Err(invalid(format!("{name:?} names no method: write package.Service/Method")));
         };
+        // gRPC writes a method as /package.Service/Method. No service's name has a slash.
+        let service = service.strip_prefix('/').unwrap_or(service);
         let call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
         let inherited = parent.map_or(Inherited::NONE, Request::inherited);
         Ok(Self { call, inherited, loans: Loans::default(), has_arrays: false })

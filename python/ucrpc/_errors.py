@@ -123,6 +123,9 @@ _BY_CODE = {code: kind for kind in RpcError.__subclasses__() for code in kind._c
 
 def from_status(code: int, message: str, metadata: _metadata.Entries, did_not_run: bool) -> RpcError:
     """The native module calls this for each call that fails."""
+    if code in DeadlineExceeded._codes:
+        # The Rust library names its own setting, which a Python program does not have.
+        message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
     error = _BY_CODE.get(code, RpcError)(message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
     return error

@@ -19,6 +19,13 @@ MAX_MESSAGE = 1 << 30
 # Shorter attachments are copied into the caller's arrays after their description has been checked.
 _DIRECT_FROM = 64 << 10
 
+# What to write in place of the -1 that means no limit in grpcio.
+_INSTEAD_OF_NO_LIMIT = {
+    "max_message": "messages always have a limit, so write a number of bytes, such as max_message=64 << 30",
+    "max_concurrency": "write a number of calls, or max_concurrency=None for the default of 131,072",
+    "attempts": "write a number, such as attempts=4, or wait for the server with wait_for_ready=True",
+}
+
 
 class ChannelOptions(TypedDict, total=False):
     """The keyword arguments of channels and of generated clients. Times are in seconds.
@@ -85,7 +92,7 @@ class StreamOptions(TypedDict, total=False):
     `timeout`: Seconds until the call fails, including connecting, retries and the whole stream. `None` leaves it to the
       channel, and `math.inf` lifts the channel's limit.
 
-    `metadata`: What the handler gets as `Context.metadata`.
+    `metadata`: What the handler gets as `Context.metadata`: a mapping, or a list of pairs with distinct keys.
 
     `send`: What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
       Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
@@ -97,7 +104,7 @@ class StreamOptions(TypedDict, total=False):
     """
 
     timeout: float | None
-    metadata: Mapping[str, str] | None
+    metadata: _metadata.Metadata | None
     send: Mapping[str, ArrayLike] | None
     key: str | bytes | None
     repeatable: bool | None
@@ -123,7 +130,7 @@ def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:
 
 
 def check_types(settings: Any, options: Mapping[str, object]) -> None:
-    """Compares options with the fields of the dataclass that they have filled."""
+    """Compares options with the fields of the dataclass that they have filled, and refuses negative limits."""
     for field in dataclasses.fields(settings):
         if field.name in options:
             kind: Any = field.type
@@ -132,10 +139,12 @@ def check_types(settings: Any, options: Mapping[str, object]) -> None:
                 type(value) is int and isinstance(0.0, kind)
             ):
                 raise TypeError(f"{field.name} must be {inspect.formatannotation(kind)}, not {type(value).__name__}")
+            if field.name in _INSTEAD_OF_NO_LIMIT and isinstance(value, int) and value < 0:
+                raise ValueError(f"{field.name} cannot be {value}: {_INSTEAD_OF_NO_LIMIT[field.name]}")
 
 
 def with_description(
-    metadata: Mapping[str, str] | None, arrays: dict[str, Array]
+    metadata: _metadata.Metadata | None, arrays: dict[str, Array]
 ) -> tuple[_metadata.Entries, list[Array | bytes]]:
     """The metadata of a message that has these packed arrays, and the pieces of its attachment."""
     entries = _metadata.encode(metadata) if metadata else []
