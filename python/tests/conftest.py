@@ -1,5 +1,6 @@
 """The tests run against the installed package. `xtask/scripts/python.sh` builds it and the Rust peers."""
 
+import inspect
 import os
 import signal
 import subprocess
@@ -30,6 +31,18 @@ from support import Child, listen_address, start_server  # noqa: E402
 
 def pytest_unconfigure() -> None:
     _generated.cleanup()
+
+
+def _is_repeated_on_uvloop(test: pytest.Function) -> bool:
+    """True for the tests that use asyncio themselves. Of those that run over both transports, one is enough."""
+    is_twin = hasattr(test, "callspec") and test.callspec.params.get("transport") == "tcp"
+    return "asyncio" in inspect.getsource(test.function) and not is_twin
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> None:
+    if "UCRPC_UVLOOP" in os.environ and "UCRPC_LONG" not in os.environ:
+        config.hook.pytest_deselected(items=[it for it in items if not _is_repeated_on_uvloop(it)])
+        items[:] = filter(_is_repeated_on_uvloop, items)
 
 
 @pytest.fixture(scope="module", params=["tcp", "shm"])

@@ -3,6 +3,9 @@
 #   It also installs the oldest pydantic that we support, and in python/target/released the wheels that releases.sh chooses.
 # python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
 # python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the wheels of all releases are peers.
+# python.sh uvloop [ARGUMENT...]: runs the tests of asyncio again, with uvloop in all processes. With UCRPC_LONG=1, it runs all tests.
+# python.sh free-threaded [ARGUMENT...]: after build, installs a wheel for free-threaded Python in python/target/free-threaded, and runs
+#   the tests that need it. The interpreter is FREE_THREADED_PYTHON, by default conda-forge's.
 # python.sh portable [ARGUMENT...]: after build, makes a wheel with the code for macOS, and runs the tests that need nothing of Linux.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
 # python.sh torch: after build, installs that wheel in python/target/torch, and compiles the tests' device. torch is that of
@@ -96,7 +99,8 @@ build)
     "$bin/python" -m ucrpc.gen probe.proto -o "$out/generated"
     "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
     cd ..
-    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc examples/sharded tests/test_*.py tests/servers.py tests/support.py
+    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc examples/sharded examples/beside_grpcio \
+        tests/test_*.py tests/servers.py tests/support.py
     ;;
 api)
     "$bin/python" tests/api.py >../tests/api/python.txt
@@ -105,6 +109,21 @@ test)
     install_chosen_releases
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
+    ;;
+uvloop)
+    install_chosen_releases
+    cd tests
+    UCRPC_UVLOOP=1 PYTHONPATH=$PWD/on_uvloop exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
+    ;;
+free-threaded)
+    python=$out/free-threaded/bin/python
+    "${FREE_THREADED_PYTHON:-../target/tools/free-threaded/bin/python}" -m venv --clear "$out/free-threaded"
+    # The stable ABI does not cover this interpreter, so PyO3 and the module are built again.
+    "$bin/maturin" build --quiet --profile dev --features ucrpc/__card --interpreter "$python" --out "$out/free-threaded/dist"
+    bin=$out/free-threaded/bin
+    pip_install --constraint tests/requirements.txt "$out"/free-threaded/dist/*.whl pytest
+    cd tests
+    exec "$python" -m pytest --quiet --noconftest free_threaded.py "$@"
     ;;
 portable)
     rm -rf "$out/portable/dist" "$out/portable/site"
@@ -163,7 +182,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, api, test, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, api, test, uvloop, free-threaded, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

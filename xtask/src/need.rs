@@ -101,6 +101,8 @@ pub(crate) const VENV: Need =
 pub(crate) const TORCH: Need = conda("torch", "python=3.11 pytorch-cpu=2.10 'libblas=*=*openblas'", || {
     tools().join("torch/bin/torchrun").exists()
 });
+pub(crate) const FREE_THREADED_PYTHON: Need =
+    conda("free-threaded", "python-freethreading=3.14", || tools().join("free-threaded/bin/python3.14t").exists());
 pub(crate) const REDIS: Need =
     debian("redis-server redis-tools", || works("redis-server --version && redis-benchmark --version"));
 /// The programs that use and watch ucblk in its tests.

@@ -280,7 +280,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "python",
-        about: "the Python package: lints, types, and pytest with Rust peers and a simulated GPU; the long form adds fuzzing and models",
+        about: "the Python package: lints, types, and pytest with Rust peers, uvloop and a simulated GPU; the long form adds fuzzing and models",
         needs: &[UCX, VENV, CURL, ETCD, HISTORY, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
@@ -289,6 +289,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         lines: &[
             "sh xtask/scripts/python.sh test",
+            "sh xtask/scripts/python.sh uvloop",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
             "sh xtask/scripts/python.sh sharded",
         ],

@@ -2,9 +2,10 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPERF, IPROUTE,
-    ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP,
-    POSTGRES, REDIS, ROOT, RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS, VERBS_HEADERS, VERBS_UCX,
+    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, FREE_THREADED_PYTHON, GUEST_KERNEL, GUEST_TOOLS,
+    HISTORY, IPERF, IPROUTE, ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST,
+    OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT, RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS,
+    VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -163,6 +164,13 @@ pub(super) const STEPS: &[Step] = &[
             "target/kubernetes/bin/kubernetes-validate --strict docs/fabric.yaml",
         ],
         long: Long::Unsets("UCRPC_RDMA_SHORT"),
+        ..STEP
+    },
+    Step {
+        name: "python-nogil",
+        about: "the Python package switches the GIL on in free-threaded Python, and does not crash if a user forces it off",
+        needs: &[VENV, HISTORY, FREE_THREADED_PYTHON],
+        lines: &["sh xtask/scripts/python.sh build", "sh xtask/scripts/python.sh free-threaded"],
         ..STEP
     },
     Step {
