@@ -5,7 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::pause::Inquiry;
 use crate::config::Keepalive;
 
 /// Longest keepalive time. Longer ones are reduced to it, so that no `Instant` overflows.
@@ -93,6 +92,7 @@ impl Liveness {
     }
 
     /// Returns true if a PING was sent, and nothing has arrived since.
+    #[inline]
     pub(crate) fn is_asking(&self) -> bool {
         matches!(self.state, State::Asked { .. })
     }
@@ -102,9 +102,9 @@ impl Liveness {
         self.state = State::Asked { dead_at: now, seen: now };
     }
 
-    /// Begins to find out why the peer is silent. While this side [asks](Self::is_asking), that replaces [`Self::poll`].
-    pub(crate) fn inquire(&self, pause_timeout: Duration, now: Instant) -> Inquiry {
-        Inquiry::new((self.interval / STALL_SHARE, self.grace), pause_timeout, self.last_heard, now)
+    /// The time between two looks at a silent peer, and how long it has to answer a PING.
+    pub(crate) fn step_and_grace(&self) -> (Duration, Duration) {
+        (self.interval / STALL_SHARE, self.grace)
     }
 
     /// When to call [`Liveness::poll`], at the latest. [`Liveness::heard`] postpones this time. Calling earlier is

@@ -45,7 +45,7 @@ impl ConnCore {
             return self.watch_by_kernel(stream);
         }
 
-        let patience = self.proto.outage().map_or(Duration::ZERO, |_| self.shared.outage.patience());
+        let patience = self.proto.peer.cut_off().map_or(Duration::ZERO, |_| self.shared.outage.patience());
         let interval = SECOND + Duration::from_secs(patience.as_secs() / 100);
         set(stream, Keepalive { interval, deadline: interval * MANY_PROBES });
     }
@@ -71,7 +71,7 @@ impl ConnCore {
 
     /// Keeps new frames from the kernel of a quiet connection until its outage is over.
     pub(crate) fn hold_frames(&mut self, link: &TcpLink, io: &mut Io) {
-        let is_held = self.proto.outage().is_some() && TcpInfo::of(&*link.stream).is_probed();
+        let is_held = self.proto.peer.cut_off().is_some() && TcpInfo::of(&*link.stream).is_probed();
         link.half.lock().numbering.is_held = is_held;
         self.make_ready(io);
     }
@@ -79,7 +79,7 @@ impl ConnCore {
     /// Repeats a lost probe sooner than the kernel would. During an outage, the kernel's own pace suffices.
     pub(crate) fn repeat_probe(&self, stream: &Stream) {
         let has_more = || self.shared.outage.patience().is_zero() || TcpInfo::of(stream).probes() < FEW_PROBES;
-        if self.proto.outage().is_none() && has_more() {
+        if self.proto.peer.cut_off().is_none() && has_more() {
             stream.probe_after(SECOND);
         }
     }
@@ -94,7 +94,7 @@ impl ConnCore {
     /// Returns true if a connection ends while its peer's host is silent. A side connection may be aborted just before its own deadline.
     pub(crate) fn has_lost_host(&self, stream: &Stream) -> bool {
         let unanswered = || TcpInfo::of(stream).unanswered();
-        match self.proto.outage() {
+        match self.proto.peer.cut_off() {
             Some(outage) => outage.cause == Cause::Host || unanswered().is_some(),
             None => self.shared.phase() == Phase::Aborted && unanswered().is_some_and(|time| time >= 2 * SECOND),
         }

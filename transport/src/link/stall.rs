@@ -72,7 +72,7 @@ impl ConnCore {
 
     /// Whether something is waiting, and no look is planned.
     pub(crate) fn needs_look(&self) -> bool {
-        if self.proto.has_heartbeat() || self.look_at.is_some() {
+        if self.proto.peer.has_heartbeat() || self.look_at.is_some() {
             return false;
         }
         // If something was waiting at the last look, look again to see whether it moved.
@@ -108,9 +108,9 @@ impl ConnCore {
         let is_unread = before.delivered && now.delivered && before.consumed == now.consumed;
         let stall = if backend.waits_for_pool() {
             Some(Stall::Pool)
-        } else if is_blocked && self.proto.outage().is_some() {
+        } else if is_blocked && self.proto.peer.cut_off().is_some() {
             Some(Stall::Path)
-        } else if is_blocked && self.proto.is_peer_paused() {
+        } else if is_blocked && self.proto.peer.is_paused() {
             Some(Stall::PeerApplication)
         } else if now.may_be_sending(time) {
             (is_unread && !queued).then_some(Stall::Application)

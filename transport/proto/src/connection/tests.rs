@@ -7,6 +7,7 @@ use fastrand::Rng;
 
 use super::*;
 use crate::error::ErrorKindExt;
+use crate::peer::PeerAction;
 
 /// All times are milliseconds.
 const INTERVAL: u64 = 600;
@@ -178,11 +179,15 @@ impl World {
             }
             Event::Timer => {
                 side.timer.take_if(|at| *at <= self.now);
-                if let Some(id) = side.connection.on_time(now, false) {
-                    let header = side.connection.header(Kind::Ping, 0);
-                    self.transmit(me, Event::Header(header, 0, control::encode_ping(id).into()));
+                side.connection.on_time(now, false);
+                match side.connection.peer.on_time(Duration::ZERO, now) {
+                    Some(PeerAction::Ping(id)) => {
+                        let header = side.connection.header(Kind::Ping, 0);
+                        self.transmit(me, Event::Header(header, 0, control::encode_ping(id).into()));
+                    }
+                    Some(PeerAction::GiveUp(error)) => return Err(error),
+                    Some(PeerAction::Look(_)) | None => {}
                 }
-                self.sides[me].connection.endure(Duration::ZERO, now)?;
             }
             Event::Eof => return Err(side.connection.mutual_end().unwrap_or(Error::new(ErrorKind::Reset, "lost"))),
         }

@@ -65,7 +65,7 @@ impl UcxLink {
     /// Starts all reads that have memory and a place in the queue pair.
     pub(super) fn start_reads(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         // Memory that has become free must not go to a peer that has fallen silent meanwhile.
-        let mut has_memory = !(self.memory.is_waiting() && self.has_card && core.proto.is_asking());
+        let mut has_memory = !(self.memory.is_waiting() && self.has_card && core.proto.peer.is_asking());
         if !has_memory {
             receive::retry_rarely(core, io);
         }

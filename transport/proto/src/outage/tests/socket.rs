@@ -6,7 +6,7 @@ use crate::{
     Keepalive, Result,
     connection::{Agreed, Connection, Settings},
     outage::{Acknowledgements, Answers, Cause, MAX_PATIENCE, Terms},
-    pause::Sign,
+    peer::{PeerAction, Sign},
 };
 
 const FIRST_RTO: Duration = Duration::from_millis(200);
@@ -117,22 +117,34 @@ impl End {
             match self.answers.judge(acks, Keepalive::default(), now) {
                 Ok(true) => self.sends_at = now,
                 Ok(false) => {}
-                Err(error) => self.proto.on_cut_off(Cause::Host, error, now),
+                Err(error) => self.proto.peer.on_cut_off(Cause::Host, error, now),
             }
         }
-        if !self.proto.has_heartbeat() && self.proto.outage().is_some_and(|outage| self.heard > outage.since) {
-            self.proto.on_host_back();
+        if !self.proto.peer.has_heartbeat() && self.proto.peer.cut_off().is_some_and(|outage| self.heard > outage.since)
+        {
+            self.proto.peer.on_host_back();
         }
 
-        if self.proto.on_time(now, false).is_some() {
-            self.send(Message::Ping, now);
-        }
-        if self.proto.look_due(now).is_some() {
-            if is_probed {
-                self.sends_at = now;
+        self.proto.on_time(now, false);
+        while let Some(action) = self.proto.peer.on_time(patience, now) {
+            match action {
+                PeerAction::Ping(_) => {
+                    self.send(Message::Ping, now);
+                    break;
+                }
+                PeerAction::Look(_) => {
+                    if is_probed {
+                        self.sends_at = now;
+                    }
+                    self.proto.peer.on_sign(
+                        if self.is_unanswered { Sign::Unreachable } else { Sign::Paused },
+                        false,
+                        now,
+                    )?;
+                }
+                PeerAction::GiveUp(error) => return Err(error),
             }
-            self.proto.on_look(now, if self.is_unanswered { Sign::Unreachable } else { Sign::Paused }, false)?;
         }
-        self.proto.endure(patience, now)
+        Ok(())
     }
 }

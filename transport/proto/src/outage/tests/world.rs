@@ -148,7 +148,7 @@ impl Conn {
         let verdict = if self.client.is_reset || self.client.watch(rules.patience(), now).is_err() {
             Verdict::GiveUp
         } else {
-            self.client.proto.outage().map_or(Verdict::Wait, |outage| rules.verdict(outage.cause, load))
+            self.client.proto.peer.cut_off().map_or(Verdict::Wait, |outage| rules.verdict(outage.cause, load))
         };
         self.takes_calls &= verdict == Verdict::Wait;
         verdict
@@ -176,7 +176,7 @@ impl Conn {
 
         let load = Load { has_calls: !self.running.is_empty(), has_streams: self.has_stream };
         let has_failed = self.server.is_reset || self.server.watch(rules.patience(), now).is_err();
-        if has_failed || (self.server.proto.outage().is_some() && rules.verdict(load, false) == Verdict::GiveUp) {
+        if has_failed || (self.server.proto.peer.cut_off().is_some() && rules.verdict(load, false) == Verdict::GiveUp) {
             self.server.close(!is_old);
         }
     }
