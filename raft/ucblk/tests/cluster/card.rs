@@ -61,8 +61,8 @@ pub async fn run() {
     bed.start(&[first]).await;
 
     reads_over_rdma(&export).await;
+    pull_cable_during_a_write(&export, &bed.nodes[&bed.leader().await]).await;
     let pulled = Instant::now();
-    pull_cable(&export);
     verifies(&bed, &mut guest).await;
     println!("the guest has finished two rounds {:.1?} after the export's cable was pulled", pulled.elapsed());
     assert!(pulled.elapsed() < PATIENCE, "the export has left RDMA only at the timeout of its calls");
@@ -83,8 +83,23 @@ fn count(process: &Process, name: &str) -> u64 {
     counts.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()
 }
 
+/// `state` is a `cable_state` of `tests/card/cables.h`.
+fn set_cable(process: &Process, state: &str) {
+    std::fs::write(format!("/proc/{}/card_unplugged", process.id()), state).unwrap();
+}
+
 fn pull_cable(process: &Process) {
-    std::fs::write(format!("/proc/{}/card_unplugged", process.id()), "1").unwrap();
+    set_cable(process, "1");
+}
+
+/// Pulls the export's cable while the leader reads a write's data. Neither end then gives up by itself, so the export's calls must leave.
+async fn pull_cable_during_a_write(export: &Process, leader: &Process) {
+    const LATE_READS: &str = "3";
+    set_cable(leader, LATE_READS);
+    let reads = count(leader, "reads");
+    eventually("the leader begins a read", async || (count(leader, "reads") > reads).then_some(())).await;
+    pull_cable(export);
+    set_cable(leader, "0");
 }
 
 /// Waits until the process has fetched more data than handshakes do.
