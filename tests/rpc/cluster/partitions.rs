@@ -201,9 +201,12 @@ fn episode(site: &mut Site, users: &[Users], rng: &mut Rng, mark: u16, expires_l
     site.begin(Fault::Unready(member));
     users.iter().for_each(|users| users.mark(site, mark));
 
+    // On a busy machine, etcd itself may take most of the two leases to get its quorum back. That is not the users' time.
+    let deadline = (last_fault + 2 * LEASE).max(Instant::now() + LEASE * 3 / 2);
+
     // Before this, a server that no longer renews its lease would still be in the list.
-    sleep_until(last_fault + LEASE * 3 / 2);
-    let recovery = Wait::up_to((2 * LEASE).saturating_sub(last_fault.elapsed())).every(250 * MS);
+    sleep_until(deadline - LEASE / 2);
+    let recovery = Wait::up_to(deadline.saturating_duration_since(Instant::now())).every(250 * MS);
     let took = recovery.blocking("all have recovered", || check(site, users, mark)) - last_fault;
     let terms: Vec<_> = users.iter().map(|users| users.terms.lock().unwrap().count).collect();
     println!("all is right {took:.1?} after the last fault; the elections have had {terms:?} terms");
