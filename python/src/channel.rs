@@ -3,10 +3,7 @@
 use std::pin::pin;
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
-use ucrpc::{
-    Address, Bytes, ChannelBuilder, RetryOn, RetryPolicy, Streaming,
-    raw::call::RawMessage,
-};
+use ucrpc::{Address, Bytes, ChannelBuilder, RetryOn, RetryPolicy, Streaming, raw::call::RawMessage};
 
 use crate::{
     batches,
