@@ -70,6 +70,11 @@ def test_minus_one_for_no_limit_gets_our_spelling() -> None:
         ucrpc.Channel(address, attempts=-1)
 
 
+def test_none_for_no_grace_period_gets_our_spelling() -> None:
+    with ucrpc.Server(listen_address("tcp"), service) as server, pytest.raises(TypeError, match=r"close\(0\)"):
+        server.close(None)
+
+
 def test_a_timeout_names_the_option_of_python() -> None:
     with ucrpc.Server(listen_address("tcp"), service) as server, pytest.raises(ucrpc.DeadlineExceeded) as raised:
         ucrpc.Channel(server.address, timeout=0).bind(metadata)()
@@ -110,6 +115,11 @@ with start(sys.executable, "server.py", "127.0.0.1:0") as old:
         assert library() == "ucrpc"
     until(lambda: not client.channel.transports)
     assert library() == "grpcio"
+
+    with ucrpc.Server(address, ucrpc.Service("demo.Other")):
+        until(lambda: library() == "grpcio" and client.channel.transports)
+        assert library() == "grpcio"
+    until(lambda: not client.channel.transports)
 
     # This server has ucrpc again, and its method may have run when it fails.
     service = ucrpc.Service("demo.Tensors")

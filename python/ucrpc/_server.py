@@ -18,7 +18,7 @@ from ._context import current
 from ._logging import log
 from ._reactor import call_on
 from ._service import Servable
-from ._serving import GRACE, LINGER, Endpoints, Plan, ServerOptions
+from ._serving import GRACE, LINGER, Endpoints, Plan, ServerOptions, check_grace
 from ._threads import start_thread, wait_for
 
 _open_servers: set["Server"] = set()
@@ -100,6 +100,7 @@ class Server:
         """
         if self not in _open_servers:
             return
+        check_grace(grace)
         shutdown = self._native.shutdown(grace)
         if current.get() is None:
             self._close(shutdown, grace)

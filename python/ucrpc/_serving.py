@@ -206,3 +206,9 @@ class Plan:
             "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
         )
         request.fail((error.code, error.message, []))
+
+
+def check_grace(grace: float | None) -> None:
+    """Refuses the `None` with which grpcio's servers stop at once."""
+    if grace is None:
+        raise TypeError("the grace period is a number of seconds: write close(0) to stop at once")

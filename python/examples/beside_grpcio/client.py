@@ -35,6 +35,9 @@ class Client:
             if not error.did_not_run:
                 raise
             return self.predict_with_grpcio(batch)
+        except ucrpc.Unimplemented:
+            # This server has ucrpc only for other methods.
+            return self.predict_with_grpcio(batch)
         self.predictions["ucrpc"] += 1
         return result
 
