@@ -1,9 +1,11 @@
 //! Side connections that break and lose frames, which are then sent again.
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use testkit::wait::until;
+use tokio::time::timeout;
 use ucrpc::raw::__private::force_flows;
 use ucrpc::{SendLoan, Streaming};
 
@@ -66,10 +68,20 @@ pub async fn streams_keep_their_order_while_flows_break_again_and_again(over: &'
 
         let is_over = AtomicBool::new(false);
         let breaking = async {
-            for round in 0..6 {
+            let carries_stream = async || {
                 let before = scene.proxy.on_sides.load(SeqCst);
                 until("they carry the stream", || scene.proxy.on_sides.load(SeqCst) > before + 3 * MIB).await;
-                if round % 2 == 0 { scene.proxy.cut_one.notify_one() } else { lose_frames(&scene).await }
+            };
+            let mut losses = 0;
+            while losses < 3 {
+                carries_stream().await;
+                scene.proxy.cut_one.notify_one();
+                carries_stream().await;
+                // No large frame comes if the cut has hit only now, or if the writer waits for feedback that was swallowed.
+                match timeout(Duration::from_secs(1), lose_frames(&scene)).await {
+                    Ok(()) => losses += 1,
+                    Err(_) => scene.proxy.cut.notify_waiters(),
+                }
             }
             is_over.store(true, SeqCst);
         };
