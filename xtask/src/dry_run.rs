@@ -90,7 +90,10 @@ impl<'a> Selection<'a> {
         let words = self.command.iter().map(|word| word.trim_end_matches(';'));
         let mut listing: Vec<&str> = words.filter(is_ours).filter(|word| !word.contains(['$', '{'])).collect();
 
-        if listing.contains(&"UCRPC_TEST_RDMA=1") {
+        // Some cases exist only on one kind of card.
+        if self.command.contains(&"--connectx") {
+            listing.push("cargo xtask card --connectx");
+        } else if listing.contains(&"UCRPC_TEST_RDMA=1") {
             listing.push("cargo xtask card");
         }
         listing.push(if self.is_of_raft() { "sh xtask/scripts/raft.sh cargo test" } else { "cargo test --workspace" });
