@@ -72,7 +72,7 @@ def test_minus_one_for_no_limit_gets_our_spelling() -> None:
 
 def test_none_for_no_grace_period_gets_our_spelling() -> None:
     with ucrpc.Server(listen_address("tcp"), service) as server, pytest.raises(TypeError, match=r"close\(0\)"):
-        server.close(None)
+        server.close(None)  # type: ignore[arg-type]
 
 
 def test_a_timeout_names_the_option_of_python() -> None:
