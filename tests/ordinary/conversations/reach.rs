@@ -54,7 +54,7 @@ impl Start {
         transports.extend(scene.client.caller().transports());
         let has_repeated_over_tcp = successes().any(|stats| stats.retries > 0 && stats.transport == TCP.transport);
         let has_cable = round.fault.is_some_and(|fault| fault.kind == FaultKind::Cable { gives_up: false });
-        // No counter shows packs. So many short messages in a long queue make some.
+        // Packs have no counter, so this assumes that more than 100 messages in a long queue produce some.
         let has_flood = round.conversations.iter().any(|(plan, _)| plan.messages.len() > 100);
         let is_block = |number: usize| matches!(history.calls[number].act, Act::Put(_, BLOCK..));
         let passes = |pair: &[usize]| pair[0] > pair[1] && !is_block(pair[0]) && is_block(pair[1]);

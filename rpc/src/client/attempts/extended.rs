@@ -44,7 +44,7 @@ pub(super) struct Extended {
     pub(super) retry_at: Option<Instant>,
     /// The retries that only waited for a leader, or whose requests a lost connection had held back. They count against no limit.
     pub(super) free_retries: u32,
-    /// Whether the next retry after a lost connection is granted in advance. `None` until a stuck transfer raises that question.
+    /// Whether the retry policy and the budget let the call leave a stuck transfer. `None` until a transfer gets stuck, and after each retry.
     pub(super) may_move: Option<bool>,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
     pub(super) alarm: Alarm,
