@@ -99,7 +99,9 @@ impl Candidate {
         term.drain();
 
         // The application may be waiting in order to exit, so a login gets less time than usual.
-        (service.base_patience, service.login_timeout, service.max_pause) = (PATIENCE, 2 * PATIENCE, MAX_PAUSE);
+        service.login_timeout = 2 * PATIENCE;
+        service.base_patience = PATIENCE;
+        service.max_pause = MAX_PAUSE;
         let revoke = |service: &mut Service| lease.map_or(Ok(()), |lease| lease.revoke(service));
         while let Err(failure) = at_any_host(&mut service, revoke) {
             term.report_withdrawal(Err(failure.error));
