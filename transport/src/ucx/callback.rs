@@ -161,6 +161,11 @@ pub(super) unsafe extern "C" fn settled(request: *mut c_void, _status: ucs_statu
     // SAFETY: slots are freed with the core, after the worker.
     let slot = unsafe { &*user_data.cast::<Slot>() };
     slot.settling.set(slot.settling.get() - 1);
-    // SAFETY: the core outlives its slots; a request of ours, freed exactly here.
-    unsafe { slot.core.as_ref().ucx.ucp_request_free(request) };
+    // SAFETY: the core outlives its slots.
+    let core = unsafe { slot.core.as_ref() };
+    if slot.settling.get() == 0 && slot.held_proof.borrow().is_some() {
+        core.push(Item::Connected(slot.id()));
+    }
+    // SAFETY: a request of ours, freed exactly here.
+    unsafe { core.ucx.ucp_request_free(request) };
 }

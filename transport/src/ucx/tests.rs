@@ -50,6 +50,7 @@ fn child() {
         "unread" => closing::a_peer_that_does_not_read(),
         "limited" => closing::time_limit(),
         "unproven" => wireup::unproven(),
+        "mixed_lanes" => wireup::mixed_lanes(),
         "crowded" => wireup::crowded(),
         "killed" => death::killed_peer(),
         "latency" => latency::ping(),
@@ -159,6 +160,12 @@ over! {
 #[ignore = "needs the simulated card"]
 fn arrivals_over_rc_count_as_progress() {
     run("counted", "rc");
+}
+
+#[test]
+#[ignore = "needs the simulated card"]
+fn arrivals_over_rc_and_shared_memory_do_not_overtake_the_wire_up() {
+    run("mixed_lanes", "sysv,rc");
 }
 
 /// Bytes that reveal a missing, repeated or shifted part.

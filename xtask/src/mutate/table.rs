@@ -115,6 +115,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: FAULTS_ON_CARD,
     },
     Mutation {
+        name: "early-proof",
+        file: "transport/src/ucx/endpoint/proof.rs",
+        from: "may_mix_lanes && slot.settling.get() > 0",
+        to: "may_mix_lanes && slot.settling.get() > 100",
+        test: "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc_and",
+    },
+    Mutation {
         name: "early-repeat",
         file: "transport/src/link/ucx/stuck.rs",
         from: "self.say(&if core.is_accepted {",

@@ -20,7 +20,7 @@ use crate::{
         silence::{self, Silence, Verdict},
     },
     retry::Shortfall,
-    ucx::{EndpointId, NO_TOKEN},
+    ucx::EndpointId,
 };
 
 /// With a slow server that takes no Ping, the proof may take so many times as long as the handshake before it. UCX needs several round trips
@@ -38,8 +38,7 @@ impl Proving {
         let mut bytes = [0; MAX_HEADER];
         let len = header.encode(&mut bytes);
         let Some(worker) = io.worker_of(self.ep) else { return Err(ucx::workers::gone()) };
-        // No need to track the completion: the peer's answer confirms the arrival.
-        worker.prove(self.ep, &bytes[..len], NO_TOKEN)
+        worker.prove(self.ep, &bytes[..len])
     }
 }
 

@@ -34,7 +34,7 @@ impl Prover {
         let worker = io.worker_of(self.ep).ok_or_else(gone)?;
 
         match self.step {
-            Step::Short => worker.prove(self.ep, &header, NO_TOKEN),
+            Step::Short => worker.prove(self.ep, &header),
             Step::Full => worker.send_copy(self.ep, &header, [&payload, &[]], NO_TOKEN).map(drop),
             Step::Read => worker.send_probe(self.ep, &header, Payload::Bytes(payload), NO_TOKEN).map(drop),
         }

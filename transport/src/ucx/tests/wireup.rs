@@ -33,7 +33,7 @@ pub(super) fn unproven() {
         // By then the transport itself is connected.
         group.spin_for(Duration::from_millis(20));
         if let Some(ab) = early {
-            group.workers[0].prove(ab, b"prove", u64::MAX).expect("sends");
+            group.workers[0].prove(ab, b"prove").expect("sends");
             if order == Order::DiallingFirst {
                 group.workers[0].close(ab);
             }
@@ -44,7 +44,7 @@ pub(super) fn unproven() {
         let late = (order == Order::TooLate).then(|| {
             group.turn(1, pause);
             let ab = group.workers[0].connect(&addresses[1]).expect("reachable");
-            group.workers[0].prove(ab, b"prove", u64::MAX).expect("sends");
+            group.workers[0].prove(ab, b"prove").expect("sends");
             ab
         });
         if order == Order::Alone {
@@ -59,6 +59,31 @@ pub(super) fn unproven() {
         early.into_iter().chain(late).for_each(|ab| group.workers[0].close(ab));
         group.until_all_zero();
     }
+    group.end();
+}
+
+/// The dialling side makes its endpoint after the peer's request has arrived, so its lane over shared memory is usable at once. Its
+/// proof must still not leave before the peer has acknowledged the answer to that request.
+pub(super) fn mixed_lanes() {
+    let mut group = Group::of(2);
+    let addresses: Vec<Vec<u8>> = group.workers.iter().map(|worker| worker.address().to_vec()).collect();
+    let ba = group.workers[1].connect(&addresses[0]).expect("reachable");
+    // UCX's own thread sends the request, and looks for messages every 100 ms. Only a progress call acknowledges the answer.
+    group.turn(0, Duration::from_millis(350));
+
+    let ab = group.workers[0].connect(&addresses[1]).expect("reachable");
+    let lanes = group.workers[0].endpoint_info(ab);
+    assert!(lanes.starts_with("sysv+rc_"), "{lanes}");
+    group.workers[0].prove(ab, b"prove").expect("sends");
+
+    // The dialling side makes no progress call here, so it cannot see the acknowledgement.
+    group.turn(1, Duration::from_millis(20));
+    assert!(group.workers[1].poll_event().is_none(), "the proof has overtaken the wire-up");
+    assert_eq!(group.message(1).0, b"prove");
+
+    group.workers[0].close(ab);
+    group.workers[1].close(ba);
+    group.until_all_zero();
     group.end();
 }
 
