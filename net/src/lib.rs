@@ -68,7 +68,8 @@ mod wire;
 
 use std::{io, time::Duration};
 
-use ucrpc_transport::{__private::outage, ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
+use ucrpc_transport::__private::{for_outages, outage};
+use ucrpc_transport::{ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
 
 pub use self::{address::ToSocketAddrs, listener::TcpListener, socket::TcpSocket, stream::TcpStream};
 pub use ucrpc_transport::{Address, ConnectionInfo, FallbackReason, Keepalive, Transport};
@@ -90,7 +91,7 @@ fn dispatchers() -> io::Result<Dispatchers> {
 fn config() -> ConnectionConfig {
     // About as much as the kernel buffers for a TCP connection.
     const WINDOW: u64 = 4 << 20;
-    outage::prepare(ConnectionConfig::default(), outage::PATIENCE)
+    for_outages(ConnectionConfig::default(), outage::PATIENCE)
         .byte_stream(true)
         .send_queue_bytes(WINDOW)
         .recv_window_bytes(WINDOW)

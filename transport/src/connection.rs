@@ -6,6 +6,7 @@
 
 pub(crate) mod connecting;
 mod observer;
+pub(crate) mod peer;
 mod portable;
 mod receiver;
 
@@ -392,7 +393,7 @@ impl Sender {
     #[doc(hidden)]
     #[inline]
     pub fn is_peer_paused(&self) -> bool {
-        self.shared().is_peer_paused.load(std::sync::atomic::Ordering::Relaxed)
+        self.shared().peer.is_paused()
     }
 
     /// How many frames and bytes are in the send queue.

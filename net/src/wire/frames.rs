@@ -17,7 +17,7 @@ use tokio::{
     io::{Interest, ReadBuf, Ready},
     task::coop,
 };
-use ucrpc_transport::{__private::os, __private::outage, ByteReader, ByteWriter, Connection, Keepalive, lock::Mutex};
+use ucrpc_transport::{__private::os, __private::peer, ByteReader, ByteWriter, Connection, Keepalive, lock::Mutex};
 
 use super::{fill, scatter};
 
@@ -57,7 +57,7 @@ impl Frames {
             Some(spare) => spare,
             None => for_options(Domain::IPV4).map(|new| SPARE.get_or_init(|| new))?,
         };
-        let patience = outage::patience(&connection.sender());
+        let patience = peer(&connection.sender()).patience();
         let (reader, writer) = connection.into_bytes();
         let (more, full, options) = Default::default();
         Ok(Box::new(Self {
@@ -73,7 +73,7 @@ impl Frames {
 
     pub(crate) fn set_keepalive(&self, keepalive: Option<Keepalive>) {
         let deadline = keepalive.filter(|it| !it.interval.is_zero()).map_or(Duration::MAX, |it| it.deadline);
-        outage::set_patience(self.reader.lock().connection(), deadline.min(self.patience));
+        peer(self.reader.lock().connection()).set_patience(deadline.min(self.patience));
     }
 
     pub(crate) fn fd(&self) -> BorrowedFd<'_> {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::outage;
+use ucrpc_transport::__private::{for_outages, outage};
 use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
@@ -404,7 +404,7 @@ impl ChannelBuilder {
         let (mut settings, now) = (self.settings, Instant::now());
         settings.limits = settings.limits.with_room_for(settings.max_message);
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
-        settings.connection = outage::prepare(settings.connection, settings.outage_timeout.unwrap_or_default());
+        settings.connection = for_outages(settings.connection, settings.outage_timeout.unwrap_or_default());
         settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
         settings.has_own_place = has_own_place;
         let inner = Arc::new(ChannelInner {

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::outage::{self, ClientRules, Role};
+use ucrpc_transport::__private::outage::{ClientRules, Role};
+use ucrpc_transport::__private::{has_own_keepalive, peer};
 use ucrpc_transport::{Address, Connection, ConnectionConfig, lock::Mutex};
 
 use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
@@ -128,14 +129,14 @@ impl ChannelInner {
         );
 
         let is_native = connection.info().is_some_and(|info| info.framing.is_none());
-        if outage::is_possible(&conn.sender) && !matches!(on.endpoint.address, Address::UcxCm(_)) {
+        if peer(&conn.sender).can_be_cut_off() && !matches!(on.endpoint.address, Address::UcxCm(_)) {
             conn.update_rules(|rules| *rules = self.outage_rules(is_native));
         }
         if matches!(on.endpoint.address, Address::Tcp(_)) {
             conn.state_terms_first();
         }
         if matches!(on.endpoint.address, Address::Auto(_)) {
-            outage::watch_transfers(&conn.sender);
+            peer(&conn.sender).watch_transfers();
         }
 
         if let Some(link) = &conn.streams.link {
@@ -156,7 +157,7 @@ impl ChannelInner {
             (None, None) => Role::Single,
         };
 
-        let mut rules = ClientRules::new(role, self.outage_timeout, outage::has_own_keepalive(&self.connection));
+        let mut rules = ClientRules::new(role, self.outage_timeout, has_own_keepalive(&self.connection));
         if is_native {
             rules.on_hello();
         }

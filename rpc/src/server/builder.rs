@@ -305,7 +305,7 @@ impl ServerBuilder {
         self.inner.history = History::new(if self.measure_latency { place.all() } else { &[] });
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         self.inner.tls = self.inner.tls.or(self.listen.connection.tls.take());
-        self.inner.has_own_keepalive = ucrpc_transport::__private::outage::has_own_keepalive(&self.listen.connection);
+        self.inner.has_own_keepalive = ucrpc_transport::__private::has_own_keepalive(&self.listen.connection);
         let inner = Arc::new(self.inner);
         let mut connection: ConnectionConfig = connection_config(&self.listen.connection, &inner.limits).for_calls();
         connection.framers.extend(self.framers);

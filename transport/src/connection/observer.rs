@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak},
 };
 
 use crate::{
@@ -72,7 +72,7 @@ pub struct HeldBytes {
 impl HeldBytes {
     /// `None` unless the peer has been silent beyond the keepalive's deadline.
     pub fn of(connection: &Observer) -> Option<Self> {
-        connection.shared.is_peer_paused.load(Relaxed).then(|| Self {
+        connection.shared.peer.is_paused().then(|| Self {
             outgoing: Self::outgoing(connection),
             incoming: connection.shared.card_reads.get().map(|reads| reads.incoming()),
         })

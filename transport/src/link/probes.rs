@@ -45,14 +45,14 @@ impl ConnCore {
             return self.watch_by_kernel(stream);
         }
 
-        let patience = self.proto.peer.cut_off().map_or(Duration::ZERO, |_| self.shared.outage.patience());
+        let patience = self.proto.peer.cut_off().map_or(Duration::ZERO, |_| self.shared.peer.patience());
         let interval = SECOND + Duration::from_secs(patience.as_secs() / 100);
         set(stream, Keepalive { interval, deadline: interval * MANY_PROBES });
     }
 
     /// Lets the kernel alone watch a connection on which nothing waits.
     pub(crate) fn probe_slowly(&self, stream: &Stream) {
-        let patience = self.shared.outage.patience();
+        let patience = self.shared.peer.patience();
         let probing = if patience > PATIENCE { patience } else { IDLE_PROBING };
         let interval = probing / IDLE_PROBES;
         set(stream, Keepalive { interval, deadline: interval + probing });
@@ -65,7 +65,7 @@ impl ConnCore {
             return self.watch_by_kernel(stream);
         }
 
-        self.shared.outage.set_idle_socket(stream);
+        self.shared.peer.set_idle_socket(stream);
         set(stream, Keepalive { interval: SECOND, deadline: IDLE_PROBING });
     }
 
@@ -78,7 +78,7 @@ impl ConnCore {
 
     /// Repeats a lost probe sooner than the kernel would. During an outage, the kernel's own pace suffices.
     pub(crate) fn repeat_probe(&self, stream: &Stream) {
-        let has_more = || self.shared.outage.patience().is_zero() || TcpInfo::of(stream).probes() < FEW_PROBES;
+        let has_more = || self.shared.peer.patience().is_zero() || TcpInfo::of(stream).probes() < FEW_PROBES;
         if self.proto.peer.cut_off().is_none() && has_more() {
             stream.probe_after(SECOND);
         }

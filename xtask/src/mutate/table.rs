@@ -126,7 +126,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         file: "transport/src/link/ucx/stuck.rs",
         from: "self.say(&if core.is_accepted {",
         to: "if !core.is_accepted {
-                 core.shared.outage.advance(Leave::Confirmed);
+                 core.shared.peer.advance(Leave::Confirmed);
                  return Err(error());
              }
              self.say(&if core.is_accepted {",

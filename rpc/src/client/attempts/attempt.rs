@@ -3,7 +3,7 @@
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::{Mail, outage};
+use ucrpc_transport::__private::{Mail, peer};
 use ucrpc_transport::{Frame, Waiting};
 
 use crate::call::{CallOptions, ResponseMemory};
@@ -82,13 +82,13 @@ impl Attempt {
     #[inline]
     pub(super) fn only_waits(&self, cx: &Context<'_>) -> bool {
         let conn = self.conn();
-        let is_silent = conn.sender.is_peer_paused() || outage::is_stuck(&conn.sender);
+        let is_silent = peer(&conn.sender).is_paused() || peer(&conn.sender).is_stuck();
         !(is_silent || nested::parks_thread(cx) && conn.dispatcher.is_current())
     }
 
     /// Returns true if its transfer is stuck, and the card cannot keep a buffer of the caller.
     pub(super) fn could_move(&self) -> bool {
-        !self.lands && outage::is_stuck(&self.conn().sender)
+        !self.lands && peer(&self.conn().sender).is_stuck()
     }
 
     #[cold]

@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use ucrpc_transport::__private::peer;
+
 use super::choice::Outcome;
 use super::endpoint_set::EndpointSnapshot;
 use super::health::{ServerHealth, ServerState, nearness};
@@ -59,7 +61,7 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
         _ => {}
     }
-    let is_paused = now.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused());
+    let is_paused = now.conn.as_ref().is_some_and(|conn| peer(&conn.sender).is_paused());
     if is_paused {
         why.push("paused or busy: its host answers, and its process does not".to_owned());
     }

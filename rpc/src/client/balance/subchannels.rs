@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use ucrpc_transport::__private::peer;
+
 use super::endpoint::Endpoint;
 use super::events::Membership;
 use super::subchannel::{Connector, Found, Picked, Subchannel, SubchannelSnapshot};
@@ -98,7 +100,7 @@ impl Subchannels {
 
     /// Returns true if the server has stopped answering on a connection that stays open.
     pub(crate) fn is_paused(&self) -> bool {
-        self.all.iter().filter_map(|subchannel| subchannel.open()).any(|conn| conn.sender.is_peer_paused())
+        self.all.iter().filter_map(|subchannel| subchannel.open()).any(|conn| peer(&conn.sender).is_paused())
     }
 
     /// Whether a call can have a connection, perhaps after opening it.

@@ -11,11 +11,11 @@ use crate::{
         hello::Message,
         outage::transfer::{Activity, Finding, LEAVE, LEFT, Report, Sample},
     },
-    shared::outage::Leave,
+    shared::peer::Leave,
 };
 
 /// The error of a connection that has left a stuck transfer.
-pub(crate) fn error() -> Error {
+pub fn error() -> Error {
     Error::new(ErrorKind::TimedOut, "the peer's process runs, but a transfer over rdma is stuck")
 }
 
@@ -23,7 +23,7 @@ impl UcxLink {
     /// Sends a PING on the control socket, and a report if the connection's protocol could leave a stuck transfer.
     pub(super) fn ping_on_socket(&mut self, core: &ConnCore, io: &mut Io, id: u64) -> Result<()> {
         self.say(&Message::Ping(id))?;
-        if !self.has_card || !core.shared.outage.watches_transfers() {
+        if !self.has_card || !core.shared.peer.watches_transfers() {
             return Ok(());
         }
 
@@ -33,7 +33,7 @@ impl UcxLink {
 
     pub(super) fn on_socket_ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
         if id == LEAVE && core.is_accepted {
-            core.shared.outage.advance(Leave::Asked);
+            core.shared.peer.advance(Leave::Asked);
             core.wake_task();
             return Ok(());
         }
@@ -45,7 +45,7 @@ impl UcxLink {
         let (now, sampler) = (io.now, self.sampler(io));
         let Some(ours) = self.watch.answer(now, sampler) else { return Ok(()) };
         // A server does not learn the verdict, so it expects the client to leave from now on.
-        core.shared.outage.publish_stuck(ours.is_suspect_with(theirs));
+        core.shared.peer.publish_stuck(ours.is_suspect_with(theirs));
         if ours.is_suspect_with(theirs) {
             self.send_heartbeat(core, io)?;
         }
@@ -55,7 +55,7 @@ impl UcxLink {
     pub(super) fn on_socket_pong(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
         if id == LEFT && !core.is_accepted {
             // A server that nobody has asked is closing the socket, which gives the usual error.
-            let was_asked = core.shared.outage.advance(Leave::Confirmed) == Leave::Asked;
+            let was_asked = core.shared.peer.advance(Leave::Confirmed) == Leave::Asked;
             return if was_asked { Err(error()) } else { Ok(()) };
         }
 
@@ -77,10 +77,10 @@ impl UcxLink {
     /// A server's own keepalive deadline passes at about the time at which its client leaves, so the question may cross the close.
     /// The server starts no more requests of a connection that ends while it is stuck, and says so without being asked.
     pub(super) fn confirm_at_close(&mut self, core: &ConnCore) {
-        let outage = &core.shared.outage;
-        let may_be_asked = match outage.leave() {
+        let peer = &core.shared.peer;
+        let may_be_asked = match peer.leave_state() {
             Leave::Impossible => false,
-            Leave::Possible => outage.is_stuck(),
+            Leave::Possible => peer.is_stuck(),
             Leave::Asked | Leave::Confirmed => true,
         };
         if core.is_accepted && may_be_asked {
@@ -110,7 +110,7 @@ impl UcxLink {
 impl ConnCore {
     #[cold]
     pub(super) fn publish_stuck(&self, is_stuck: bool) {
-        if self.shared.outage.publish_stuck(is_stuck) && !self.is_accepted {
+        if self.shared.peer.publish_stuck(is_stuck) && !self.is_accepted {
             let text = if is_stuck { "a transfer over rdma is stuck" } else { "the transfer is no longer stuck" };
             log!(info, peer = self.remote(), connection = ?self.key, "{text}");
             self.wake_task();

@@ -75,7 +75,7 @@ impl Negotiation {
                     .inbox
                     .first_chunk()
                     .into_iter()
-                    .for_each(|first| _ = cx.core.shared.first_bytes.set(*first));
+                    .for_each(|first| _ = cx.core.shared.peer.first_bytes.set(*first));
                 Ok(Some(Next::foreign(framer)))
             }
             None => self.wait(cx).map(Some),

@@ -3,9 +3,8 @@
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::outage::{
-    Load, MAX_PATIENCE, Terms, Verdict, confirm_leave, first_bytes, is_possible, set_patience, stuck_error,
-};
+use ucrpc_transport::__private::outage::{Load, MAX_PATIENCE, Terms, Verdict, stuck_error};
+use ucrpc_transport::__private::peer;
 use ucrpc_transport::SendError;
 
 use super::{Session, State};
@@ -35,18 +34,18 @@ impl Session {
         self.enter(State::Left(until));
         self.parked = None;
         tasks.cancel_all(&stuck_error().into(), false);
-        confirm_leave(&self.sender);
+        peer(&self.sender).confirm_leave();
         until
     }
 
     fn may_wait(&self, replies: &Replies) -> bool {
-        replies.is_ucrpc && !self.server.has_own_keepalive && is_possible(&self.sender)
+        replies.is_ucrpc && !self.server.has_own_keepalive && peer(&self.sender).can_be_cut_off()
     }
 
     /// Grants the terms that a client has put into its first request, which may still be arriving.
     pub(super) fn heed_first_terms(&mut self) {
-        let Some(terms) = first_terms(first_bytes(&self.sender)) else { return };
-        if self.server.has_own_keepalive || !is_possible(&self.sender) {
+        let Some(terms) = first_terms(peer(&self.sender).first_bytes()) else { return };
+        if self.server.has_own_keepalive || !peer(&self.sender).can_be_cut_off() {
             return;
         }
 
@@ -54,7 +53,7 @@ impl Session {
         rules.on_question(terms);
         // The client has no question open, so it learns of the grant by an offer.
         rules.on_answered();
-        set_patience(&self.sender, rules.patience());
+        peer(&self.sender).set_patience(rules.patience());
         _ = self.sender.try_send(OutageFrame::Offer(rules.patience()).to_frame());
     }
 
@@ -77,7 +76,7 @@ impl Session {
 
         let rules = self.outage.get_or_insert_default();
         rules.on_question(terms);
-        set_patience(&self.sender, rules.patience());
+        peer(&self.sender).set_patience(rules.patience());
         replies.streams.wake_task();
     }
 

@@ -1,8 +1,8 @@
-//! What a connection's protocol and its dispatcher tell each other about an outage. `proto/outage.rs` has the rules.
+//! What a connection's protocol and its dispatcher tell each other about a silent peer. `proto/outage.rs` has the rules.
 
 use std::{
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU8, Ordering::Relaxed},
     },
     time::Duration,
@@ -15,15 +15,19 @@ use crate::{
     tcp::Stream,
 };
 
+/// The copy of a peer's state (`proto/peer.rs`) that the dispatcher publishes, and what the protocol asks of the dispatcher in return.
 #[derive(Default)]
-pub(crate) struct OutageState {
+pub struct SharedPeer {
     state: Mutex<State>,
+    is_paused: AtomicBool,
     is_stuck: AtomicBool,
     watches_transfers: AtomicBool,
     /// A [`Leave`].
     leave: AtomicU8,
     /// The protocol has advanced `leave`, and the dispatcher has yet to tell the peer.
     is_leave_unsent: AtomicBool,
+    /// What an accepted connection of another protocol has begun with, if its first read has brought 22 bytes.
+    pub(crate) first_bytes: OnceLock<[u8; 22]>,
 }
 
 /// How far a client has come in leaving a stuck transfer. Both ends have this state, and it only advances.
@@ -49,29 +53,50 @@ struct State {
     idle_socket: Weak<Stream>,
 }
 
-impl OutageState {
-    /// How long the peer may be cut off.
-    pub(crate) fn patience(&self) -> Duration {
+impl SharedPeer {
+    /// Returns true if the peer is silent beyond the keepalive's deadline, because it is paused or cut off, and the connection waits
+    /// for it. A change wakes the protocol's task.
+    #[inline]
+    pub fn is_paused(&self) -> bool {
+        self.is_paused.load(Relaxed)
+    }
+
+    /// Publishes [`Self::is_paused`], and returns true if it has changed.
+    pub(crate) fn publish_paused(&self, is_paused: bool) -> bool {
+        self.is_paused.swap(is_paused, Relaxed) != is_paused
+    }
+
+    /// The first bytes of an accepted connection without ucrpc's handshake, or none. A client can state its terms there, so that they
+    /// hold while its first frame arrives.
+    pub fn first_bytes(&self) -> &[u8] {
+        self.first_bytes.get().map_or(&[], |first| first)
+    }
+
+    /// How long the peer may be cut off. With zero, the connection ends at the keepalive's deadline.
+    pub fn patience(&self) -> Duration {
         Duration::from_millis(self.state.lock().patience_ms.into())
     }
 
-    pub(crate) fn set_patience(&self, patience: Duration) {
+    /// Sets [`Self::patience`], to at most [`MAX_PATIENCE`].
+    pub fn set_patience(&self, patience: Duration) {
         self.state.lock().patience_ms = patience.min(MAX_PATIENCE).as_millis() as u32;
     }
 
-    pub(crate) fn cause(&self) -> Option<Cause> {
-        self.state.lock().cause
+    /// What is silent, if the peer is cut off. A change wakes the protocol's task.
+    #[inline]
+    pub fn cause(&self) -> Option<Cause> {
+        if self.is_paused() { self.state.lock().cause } else { None }
     }
 
-    /// Returns true if that is news.
-    pub(crate) fn publish(&self, cause: Option<Cause>) -> bool {
+    /// Publishes [`Self::cause`], and returns true if it has changed.
+    pub(crate) fn publish_cause(&self, cause: Option<Cause>) -> bool {
         let mut state = self.state.lock();
         state.is_given_up &= cause.is_some();
         std::mem::replace(&mut state.cause, cause) != cause
     }
 
-    /// Holds only for the current outage. Returns true if the dispatcher must be told.
-    pub(crate) fn give_up(&self) -> bool {
+    /// Gives the peer up for the current outage only. Returns true if the dispatcher must be told.
+    pub(crate) fn mark_given_up(&self) -> bool {
         let mut state = self.state.lock();
         state.cause.is_some() && !std::mem::replace(&mut state.is_given_up, true)
     }
@@ -84,14 +109,15 @@ impl OutageState {
         self.state.lock().idle_socket = Arc::downgrade(socket);
     }
 
-    /// Returns true if the probes of that socket have been unanswered beyond the deadline.
+    /// Returns true if the probes of the idle socket have been unanswered beyond the deadline.
     pub(crate) fn is_idle_socket_silent(&self) -> bool {
         let Some(socket) = self.state.lock().idle_socket.upgrade() else { return false };
         let info = TcpInfo::of(&*socket);
         info.is_probed() && info.silence() >= QUIET_DEADLINE
     }
 
-    pub(crate) fn watch_transfers(&self) {
+    /// Lets a client find out whether a transfer over RDMA [is stuck](Self::is_stuck).
+    pub fn watch_transfers(&self) {
         self.watches_transfers.store(true, Relaxed);
     }
 
@@ -99,18 +125,20 @@ impl OutageState {
         self.watches_transfers.load(Relaxed)
     }
 
+    /// Returns true if the peer runs, but RDMA has gone silent during a transfer. A change wakes the protocol's task.
     #[inline]
-    pub(crate) fn is_stuck(&self) -> bool {
+    pub fn is_stuck(&self) -> bool {
         self.is_stuck.load(Relaxed)
     }
 
-    /// Returns true if that is news.
+    /// Publishes [`Self::is_stuck`], and returns true if it has changed.
     pub(crate) fn publish_stuck(&self, is_stuck: bool) -> bool {
         self.is_stuck.swap(is_stuck, Relaxed) != is_stuck
     }
 
+    /// How far the client has come in leaving a stuck transfer. The client's question wakes the server's task.
     #[inline]
-    pub(crate) fn leave(&self) -> Leave {
+    pub fn leave_state(&self) -> Leave {
         match self.leave.load(Relaxed) {
             0 => Leave::Impossible,
             1 => Leave::Possible,
@@ -119,14 +147,14 @@ impl OutageState {
         }
     }
 
-    /// Returns the state before.
+    /// Advances [`Self::leave_state`] to `next`, unless it is further. Returns the state before.
     pub(crate) fn advance(&self, next: Leave) -> Leave {
-        let before = self.leave();
+        let before = self.leave_state();
         self.leave.fetch_max(next as u8, Relaxed);
         before
     }
 
-    /// Advances the state, and has the dispatcher tell the peer.
+    /// Advances [`Self::leave_state`], and has the dispatcher tell the peer.
     pub(crate) fn announce(&self, next: Leave) {
         self.advance(next);
         self.is_leave_unsent.store(true, Relaxed);
