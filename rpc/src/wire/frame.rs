@@ -20,7 +20,7 @@ impl Layout {
     /// That of the call's frame that `bytes` begin with. The meta is not validated. `None` if [`locate`] has to say what it is.
     pub(crate) fn peek(bytes: &[u8], limits: &Limits) -> Option<Self> {
         let header = Header::decode(bytes).filter(|header| header.is_prpc && header.is_within(limits))?;
-        let mut meta = Reader::new(bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?);
+        let mut meta = Reader::of_meta(bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?);
         _ = (meta.take_bytes(1), meta.take_bytes(2), meta.take_number(4));
         let attachment = meta.take_number(5);
         while attachment.is_none() && meta.take_bytes(9).is_some() {}
