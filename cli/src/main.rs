@@ -33,7 +33,7 @@ mod units;
 
 use std::{io::IsTerminal, process::ExitCode};
 
-use clap::{ArgAction, Parser, Subcommand};
+use clap::{ArgAction, CommandFactory, Parser, Subcommand};
 use exit::{Done, Exit, Failure};
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt, util::SubscriberInitExt};
 use ucrpc::transport::__private::os;
@@ -140,9 +140,9 @@ fn main() -> ExitCode {
         #[cfg(feature = "full")]
         Command::Tunnel(args) => tunnel::run(args),
         #[cfg(feature = "full")]
-        Command::Completions(args) => shell::completions(args),
+        Command::Completions(args) => shell::completions(args, Cli::command()),
         #[cfg(feature = "full")]
-        Command::Man(args) => shell::man(args),
+        Command::Man(args) => shell::man(args, Cli::command()),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

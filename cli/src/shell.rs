@@ -6,11 +6,11 @@ use std::{
     path::PathBuf,
 };
 
-use clap::CommandFactory;
+use clap::Command;
 use clap_complete::Shell;
 
 use crate::{
-    Cli, Done,
+    Done,
     exit::{Exit, Failure},
 };
 
@@ -34,19 +34,19 @@ pub(crate) struct Man {
     dir: Option<PathBuf>,
 }
 
-pub(crate) fn completions(args: &Completions) -> Done {
+pub(crate) fn completions(args: &Completions, mut tool: Command) -> Done {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "ucrpc", &mut script);
+    clap_complete::generate(args.shell, &mut tool, "ucrpc", &mut script);
     Ok(io::stdout().write_all(&script)?)
 }
 
-pub(crate) fn man(args: &Man) -> Done {
+pub(crate) fn man(args: &Man, tool: Command) -> Done {
     let Some(dir) = &args.dir else {
         let mut page = Vec::new();
-        clap_mangen::Man::new(Cli::command()).render(&mut page)?;
+        clap_mangen::Man::new(tool).render(&mut page)?;
         return Ok(io::stdout().write_all(&page)?);
     };
     let failed = |e: io::Error| Failure::new(Exit::Failed, format!("cannot write to {}: {e}", dir.display()));
     fs::create_dir_all(dir).map_err(failed)?;
-    clap_mangen::generate_to(Cli::command(), dir).map_err(failed)
+    clap_mangen::generate_to(tool, dir).map_err(failed)
 }

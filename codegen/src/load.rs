@@ -3,7 +3,7 @@
 use std::{
     cell::RefCell,
     collections::HashMap,
-    fmt, fs, io,
+    fs, io,
     path::{Path, PathBuf},
     rc::Rc,
 };
@@ -14,7 +14,10 @@ use protox::{
     file::{File, FileResolver, GoogleFileResolver, IncludeFileResolver},
 };
 
-use crate::{names, set, source};
+use crate::{
+    names, set,
+    source::{self, failure},
+};
 
 /// Reads `.proto` files with everything that they import, and descriptor sets of `protoc`.
 pub(crate) fn load(files: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -> io::Result<FileDescriptorSet> {
@@ -134,21 +137,4 @@ fn place(file: &FileDescriptorProto, path: &[i32]) -> String {
         Some([line, column, ..]) => format!("{}:{}:{}", file.name(), line + 1, column + 1),
         _ => file.name().to_owned(),
     }
-}
-
-/// An error with a text of our own. protox prints the long form.
-pub(crate) fn failure(text: String) -> Error {
-    struct Text(String);
-    impl fmt::Debug for Text {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str(&self.0)
-        }
-    }
-    impl fmt::Display for Text {
-        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str(&self.0)
-        }
-    }
-    impl std::error::Error for Text {}
-    Error::new(Text(text))
 }

@@ -1,12 +1,12 @@
 //! The text of a `.proto` file, as editors and old projects save it.
 
+use std::fmt;
+
 use prost::Message;
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption,
 };
 use protox::{Error, file::File};
-
-use crate::load::failure;
 
 /// Parses a file.
 pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<FileDescriptorProto, Error> {
@@ -136,4 +136,21 @@ fn token_len(text: &str) -> usize {
         c if is_word(c) => text.find(|c| !is_word(c)).unwrap_or(text.len()),
         c => c.len_utf8(),
     }
+}
+
+/// An error with a text of our own. protox prints the long form.
+pub(crate) fn failure(text: String) -> Error {
+    struct Text(String);
+    impl fmt::Debug for Text {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(&self.0)
+        }
+    }
+    impl fmt::Display for Text {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str(&self.0)
+        }
+    }
+    impl std::error::Error for Text {}
+    Error::new(Text(text))
 }

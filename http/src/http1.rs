@@ -21,7 +21,7 @@ use ucrpc_transport::{
 };
 
 use crate::{
-    HEADERS, LAST_ANSWER,
+    config::{HEADERS, LAST_ANSWER},
     connections::{Connections, Phase, Place},
     io::Io,
     visit::Visit,

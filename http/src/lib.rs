@@ -63,6 +63,7 @@
 
 #[cfg(any(feature = "grpc", feature = "json"))]
 mod call;
+mod config;
 mod connections;
 #[cfg(all(feature = "grpc", feature = "json"))]
 #[doc(hidden)]
@@ -82,19 +83,15 @@ mod table;
 mod units;
 mod visit;
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{future::Future, pin::Pin, sync::Arc};
 
 use ucrpc_rpc::{Protocol, server::Monitor};
 use ucrpc_transport::{Connection, framing::Framer};
 
+pub use self::config::Http;
 #[cfg(feature = "grpc")]
 pub use self::grpc::{GrpcChannel, GrpcChannelBuilder, GrpcCode, GrpcTrailers};
-use self::{
-    connections::Connections,
-    http1::Http1,
-    metrics::Latest,
-    visit::{Alive, Visit},
-};
+use self::{http1::Http1, visit::Visit};
 
 /// What our other crates need. It may change in any release.
 #[doc(hidden)]
@@ -102,241 +99,6 @@ pub mod __private {
     /// Lets `append` add metrics to `/metrics`, in the text format of Prometheus. It must not block.
     pub fn append_metrics(http: &crate::Http, append: impl Fn(&mut String) + Send + 'static) {
         http.latest.set_appendix(Box::new(append));
-    }
-}
-
-/// The longest headers of a request, bytes.
-const HEADERS: usize = 16 << 10;
-
-/// How long a client may take to receive its last answer when the server stops.
-const LAST_ANSWER: Duration = Duration::from_secs(1);
-
-/// HTTP for a server: see [`ServerBuilder::protocol`](ucrpc_rpc::server::ServerBuilder::protocol).
-pub struct Http {
-    connections: Arc<Connections>,
-    latest: Arc<Latest>,
-    alive: Arc<Alive>,
-    max_connections: usize,
-    has_pages: bool,
-    channels: pages::Channels,
-    #[cfg(feature = "grpc")]
-    has_grpc: bool,
-    #[cfg(feature = "grpc")]
-    reflection: Option<Arc<grpc::Reflection>>,
-    #[cfg(feature = "grpc")]
-    http2: http2::Limits,
-    #[cfg(feature = "json")]
-    json: json::Json,
-}
-
-impl Default for Http {
-    fn default() -> Self {
-        Self {
-            connections: Arc::default(),
-            latest: Arc::default(),
-            alive: Arc::default(),
-            max_connections: 1024,
-            has_pages: true,
-            channels: Arc::default(),
-            #[cfg(feature = "grpc")]
-            has_grpc: false,
-            #[cfg(feature = "grpc")]
-            reflection: None,
-            #[cfg(feature = "grpc")]
-            http2: http2::Limits::default(),
-            #[cfg(feature = "json")]
-            json: json::Json::default(),
-        }
-    }
-}
-
-impl Http {
-    /// Health, metrics and pages.
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    /// Limits the open HTTP/1 connections. Default: 1024. Each takes at most 150 KB, and usually 20 KB.
-    ///
-    /// At the limit, a new connection replaces the one that has been idle longest. If none is idle, it replaces an upload that
-    /// has sent less than 16 KiB in 10 s, which gets 503. If there is no such upload either, the new connection gets a single
-    /// response: the page that it asks for, or 503 for a call. Running calls are never ended.
-    ///
-    /// An idle HTTP/1 connection stays open for 620 s, so that a proxy closes it first. When the server stops, a connection
-    /// that has made calls gets 1 s to begin one more, and is closed after that response. haproxy's `option httpchk` works with
-    /// and without the path `/health`.
-    #[must_use]
-    pub fn max_connections(mut self, max: usize) -> Self {
-        self.max_connections = max.max(1);
-        self
-    }
-
-    /// Shows the servers of a channel on the page `/servers`, under this name. The channel stays open as long as the server.
-    #[must_use]
-    pub fn channel(mut self, name: impl Into<String>, channel: &ucrpc_rpc::Channel) -> Self {
-        Arc::make_mut(&mut self.channels).push((name.into(), channel.clone()));
-        self
-    }
-
-    /// Whether near clients get the pages. Default: yes. Set it to `false` if a reverse proxy on the same host makes the
-    /// port public, because its clients look near.
-    #[must_use]
-    pub fn pages(mut self, pages: bool) -> Self {
-        self.has_pages = pages;
-        self
-    }
-}
-
-#[cfg(feature = "grpc")]
-impl Http {
-    /// Whether gRPC's clients may call the services and `grpc.health.v1.Health`. Pages and JSON then work over HTTP/2,
-    /// too. Default: no.
-    ///
-    /// If a service does not declare its methods, as in a gateway, they are treated as unary.
-    ///
-    /// - **Metadata.** It omits `content-type`, `user-agent` and most of `grpc-*`. In keys, gRPC allows letters, digits,
-    ///   `-`, `_` and `.`. A key such as `a+b` is sent with a warning in the log, but is left out for `grpcio` and other clients
-    ///   on gRPC's C core, which would fail the call.
-    /// - **Errors.** The text of a status is truncated to 4 KiB. `cx.response.metadata` is not sent if the handler fails.
-    /// - **Health checks.** `grpc.health.v1.Health` reports what `Server::set_ready` has set, and needs no credentials. Only its
-    ///   method `List` has to pass the authenticator.
-    /// - **Shutdown.** The server sends GOAWAY, and running calls get the grace period. For 5 s it also accepts calls that were
-    ///   in flight when it sent the GOAWAY. Later ones are refused in a way that lets clients retry them elsewhere.
-    /// - **Unix sockets and lists of addresses.** For these, `grpcio` sends an `:authority` that is not a valid host name, and
-    ///   the server accepts it. But if a proxy forwards that value with HPACK's Huffman encoding, the call is reset with
-    ///   `PROTOCOL_ERROR`. In that case, set the client's option `grpc.default_authority` to `localhost`.
-    ///
-    /// # Limits
-    ///
-    /// These apply in addition to [`Self::stream_window`], [`Self::connection_window`] and [`Self::max_concurrent_streams`].
-    ///
-    /// | what | limit |
-    /// |---|---|
-    /// | A protobuf message | It may be as large as the server's `max_message`, 64 MiB by default. Most gRPC clients accept only 4 MiB unless you configure them. |
-    /// | Partial requests, request data that handlers have not read, and unread responses | They count against the server's `max_running_bytes`, except for 4 KiB of each call and the last frames of each connection. A call that exceeds it fails with `ELIMIT`. A partial request that holds memory must grow by 16 KiB every 30 s. |
-    /// | Headers | They may have 16 KiB. Longer ones fail their call with "resource exhausted", and from 256 KiB on with HTTP 431. Beyond 1 MiB they end the connection, and the log says so. |
-    /// | Cancelled calls | There may be any number. The server reads 16 KiB of small frames at a time, and stops reading from a client that does not read. |
-    /// | An idle HTTP/2 connection | It gets GOAWAY after 5 minutes. Clients may ping as often as they like. |
-    #[must_use]
-    pub fn grpc(mut self, grpc: bool) -> Self {
-        self.has_grpc = grpc;
-        self
-    }
-
-    /// Whether gRPC's clients may read the schemas of the services, as `grpcurl` does. They must pass the server's
-    /// authenticator; interceptors do not see them. This needs [`Self::grpc`], and `descriptors(true)` in `build.rs`.
-    /// Default: no.
-    ///
-    /// Versions v1 and v1alpha return the schemas, without comments and custom options.
-    #[must_use]
-    pub fn reflection(mut self, reflection: bool) -> Self {
-        self.reflection = reflection.then(Arc::default);
-        self
-    }
-
-    /// Limits the calls that one HTTP/2 connection has open at a time. Clients let further ones wait. Default: 256.
-    #[must_use]
-    pub fn max_concurrent_streams(mut self, max: u32) -> Self {
-        self.http2.streams = Some(max);
-        self
-    }
-
-    /// Limits how many bytes a client may send on an HTTP/2 stream before the server reads them. It is at least 16 KiB.
-    /// Default: 1 MiB, or a 512th of the server's `max_running_bytes` if that is less.
-    ///
-    /// When the window is full, the client waits, however small its messages are.
-    #[must_use]
-    pub fn stream_window(mut self, bytes: u32) -> Self {
-        self.http2.stream_window = Some(bytes);
-        self
-    }
-
-    /// Limits the same for all streams of a connection together. When they reach it, the connection's other calls wait. It is
-    /// at least 64 KiB. Default: 4 MiB, or four [stream windows](Self::stream_window) if that is more.
-    ///
-    /// With the defaults, four full streams therefore hold up the other calls of their connection. Raise it if a proxy mixes many
-    /// uploads to slow handlers.
-    #[must_use]
-    pub fn connection_window(mut self, bytes: u32) -> Self {
-        self.http2.connection_window = Some(bytes);
-        self
-    }
-}
-
-#[cfg(feature = "json")]
-impl Http {
-    /// Whether `POST /package.Service/Method` calls a method, with JSON or protobuf as the body. JSON needs
-    /// `descriptors(true)` in `build.rs`. Default: no.
-    ///
-    /// # Encodings
-    ///
-    /// The request's content type selects the encoding of both bodies. `application/proto` and `application/x-protobuf` mean
-    /// binary protobuf, and `application/proto-json` means protobuf's canonical JSON. `application/protobuf` means binary
-    /// protobuf, unless the body is valid JSON for the method. An empty body of that type counts as JSON unless `Accept` is
-    /// `application/protobuf`, so prefer the other types. Any further type means JSON as in brpc.
-    ///
-    /// | type | JSON |
-    /// |---|---|
-    /// | integers | A request may have a number or a string in any notation, such as `1e18` or `"100.0"`. It must be whole, and is read exactly. |
-    /// | enums | They are written by name. A request may also have the number. |
-    /// | `bytes` | They are base64. A request may use the URL alphabet, leave out the padding, and have line breaks. |
-    /// | maps | A response has an object. As in brpc, a request may also have a list of objects with `key` and `value`, and may give a `repeated` field of such pairs as an object. |
-    /// | well-known types | `Timestamp` and the others have their canonical form, unlike in brpc. An invalid time, such as one whose nanoseconds are out of range, is written in normalised form. |
-    /// | `Any` | Its type must be in the schema of one of the server's services. |
-    ///
-    /// # Warnings
-    ///
-    /// Some faults do not fail a call. A successful response then names one in the header `Warning`. The server logs its first
-    /// such call as a warning, and later ones at the level `debug`.
-    ///
-    /// | fault | result |
-    /// |---|---|
-    /// | A key is given twice. | The last value counts. `ucrpc call` refuses it. |
-    /// | The URL has a query, such as `?count=1`. | It is ignored. |
-    /// | An enum inside an `Any` or an extension has an unknown value name. | brpc's JSON drops the value. Canonical JSON refuses it. |
-    /// | A message in an `Any` or an extension lacks a `required` field. | The field stays unset. |
-    /// | An integer has a fraction that is too small for a `double`. | It is rounded. |
-    ///
-    /// # Limits
-    ///
-    /// JSON shares the limits of gRPC, and also has these:
-    ///
-    /// | what | limit |
-    /// |---|---|
-    /// | A request in JSON | It may be as large as `Http::max_json`, 1 MiB by default, and nested 60 levels deep. |
-    /// | Its response | The message may be 16 times as large as `max_json`. It counts against `max_running_bytes` until it is converted, and its JSON counts until the client has read it. |
-    /// | Conversions | Messages above 32 KiB are converted one at a time on a thread of their own, so health checks do not wait. |
-    /// | Slow clients | A request's headers may take 10 s from their first byte. A client may take 10 s to receive 64 KiB. |
-    /// | A client that closes its sending half, as `nc` does | It looks like one that has gone, so its handler is dropped once it has run for 1 s. |
-    #[must_use]
-    pub fn json(mut self, json: bool) -> Self {
-        self.json.is_on = json;
-        self
-    }
-
-    /// Limits a request in JSON, in bytes. The message of its response may have 16 times as many. Default: 1 MiB.
-    #[must_use]
-    pub fn max_json(mut self, bytes: usize) -> Self {
-        self.json.max = bytes;
-        self
-    }
-
-    /// Lets the web pages of an origin, such as `https://ui.prod`, make calls with JSON. All others get 403. May be
-    /// called several times.
-    ///
-    /// Its pages may send cookies, as with `credentials: "include"`.
-    #[must_use]
-    pub fn allow_origin(mut self, origin: impl AsRef<str>) -> Self {
-        // As browsers write it.
-        self.json.origins.push(origin.as_ref().trim_end_matches('/').to_ascii_lowercase());
-        self
-    }
-}
-
-impl std::fmt::Debug for Http {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { max_connections, has_pages, .. } = self;
-        f.debug_struct("Http").field("max_connections", max_connections).field("has_pages", has_pages).finish()
     }
 }
 

@@ -1,6 +1,7 @@
 //! The server's metrics, in the text format of Prometheus and for people.
 
 mod brpc;
+mod family;
 mod process;
 
 use std::{
@@ -12,12 +13,16 @@ use std::{
 use bytes::Bytes;
 use ucrpc_rpc::{
     Channel, Code,
-    server::{Activity, Histogram, Monitor, ServerStats},
+    server::{Activity, Monitor, ServerStats},
 };
 use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{__private::HeldBytes, Pool, Transport};
 
-pub(crate) use self::process::{Process, RESIDENT};
+use self::family::{Family, Labels, and, family};
+pub(crate) use self::{
+    family::LONGEST,
+    process::{Process, RESIDENT},
+};
 use crate::table::{Column, Layout, Page, Table};
 
 /// Prometheus 3 refuses answers without it.
@@ -49,60 +54,6 @@ const GAUGES: [&str; 23] = [
     "unread_bytes",
     "workers",
 ];
-
-/// The upper limits of exported buckets are powers of two: 1 us to 8.4 s.
-const LIMITS: u32 = 24;
-
-/// Histograms do not tell longer times apart.
-pub(crate) const LONGEST: Duration = Duration::from_micros(1 << LIMITS);
-
-type Labels = Vec<(&'static str, String)>;
-
-/// Metrics with one name.
-struct Family {
-    name: String,
-    help: &'static str,
-    kind: &'static str,
-    /// The end of the name, the labels and the value.
-    samples: Vec<(&'static str, Labels, f64)>,
-}
-
-fn family(name: &str, help: &'static str, kind: &'static str) -> Family {
-    Family { name: format!("ucrpc_{name}"), help, kind, samples: Vec::new() }
-}
-
-impl Family {
-    fn single(name: String, help: &'static str, kind: &'static str, value: f64) -> Self {
-        Self { name, help, kind, samples: vec![("", Labels::new(), value)] }
-    }
-
-    fn add_histogram(&mut self, labels: Labels, histogram: &Histogram) {
-        let (mut buckets, mut below) = (histogram.buckets().peekable(), 0);
-        let limits =
-            (0..LIMITS).map(|power| (Duration::from_micros(1 << power), (f64::from(1 << power) / 1e6).to_string()));
-        for (limit, le) in limits.chain([(Duration::MAX, "+Inf".to_owned())]) {
-            while let Some((_, count)) = buckets.next_if(|(end, _)| *end <= limit) {
-                below += count;
-            }
-            self.samples.push(("_bucket", and(&labels, "le", le), below as f64));
-        }
-        self.samples.push(("_sum", labels.clone(), histogram.total().as_secs_f64()));
-        self.samples.push(("_count", labels, below as f64));
-    }
-
-    fn add(&mut self, labels: Labels, value: u64) {
-        self.samples.push(("", labels, value as f64));
-    }
-
-    fn with(mut self, all: impl IntoIterator<Item = (Labels, u64)>) -> Self {
-        all.into_iter().for_each(|(labels, value)| self.add(labels, value));
-        self
-    }
-}
-
-fn and(labels: &Labels, name: &'static str, value: String) -> Labels {
-    labels.iter().cloned().chain([(name, value)]).collect()
-}
 
 /// A key of [`ErrorCounts`](ucrpc_rpc::server::ErrorCounts) as text.
 pub(crate) fn code_name(code: Option<Code>) -> String {

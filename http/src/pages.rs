@@ -8,16 +8,20 @@ mod connections;
 mod servers;
 mod status;
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
-use ucrpc_rpc::{Channel, server::Monitor};
-use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, ucx_report_so_far};
+use ucrpc_rpc::{__private::workers_respond, Channel, server::Monitor};
+use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, lock::Mutex, ucx_report_so_far};
 
 use crate::{
-    metrics::{self, Latest, Names},
+    metrics::{self, FRESH, Latest, Names},
     table::{Column, Layout, Page, Table, View},
 };
 
@@ -223,6 +227,26 @@ fn ucx(server: &Monitor, report: Option<UcxReport>) -> Page {
             .collect(),
     });
     Page { summary, tables, ..Page::default() }
+}
+
+/// When all dispatchers were last seen working. Clients share this, so that many of them do not keep the dispatchers busy.
+#[derive(Default)]
+pub(crate) struct Alive(Mutex<Option<Instant>>);
+
+impl Alive {
+    /// Waits until each dispatcher works, and one worker if the server has a pool, unless all did so a moment ago.
+    pub(crate) async fn wait_for(&self, server: &Monitor) {
+        let seen = || self.0.lock();
+        if seen().is_some_and(|at| at.elapsed() < FRESH) {
+            return;
+        }
+        for dispatcher in server.dispatchers() {
+            // This does not end while a handler blocks the dispatcher.
+            dispatcher.sleep_until(Instant::now() + Duration::from_millis(1)).await;
+        }
+        workers_respond(server).await;
+        *seen() = Some(Instant::now());
+    }
 }
 
 #[cfg(test)]

@@ -1,20 +1,16 @@
 //! What the requests of one connection share, in HTTP/1 and in HTTP/2.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
-use ucrpc_rpc::{__private::workers_respond, server::Monitor};
-use ucrpc_transport::{Connection, lock::Mutex};
+use ucrpc_rpc::server::Monitor;
+use ucrpc_transport::Connection;
 
 use crate::{
-    Http,
-    metrics::FRESH,
-    pages::{self, Visitor},
+    config::Http,
+    pages::{self, Alive, Visitor},
 };
 
 pub(crate) struct Visit {
@@ -62,25 +58,5 @@ impl Visit {
             self.alive.wait_for(&self.server).await;
         }
         pages::answer(&request, &self.visitor, &self.server)
-    }
-}
-
-/// When all dispatchers were last seen working. Clients share this, so that many of them do not keep the dispatchers busy.
-#[derive(Default)]
-pub(crate) struct Alive(Mutex<Option<Instant>>);
-
-impl Alive {
-    /// Waits until each dispatcher works, and one worker if the server has a pool, unless all did so a moment ago.
-    async fn wait_for(&self, server: &Monitor) {
-        let seen = || self.0.lock();
-        if seen().is_some_and(|at| at.elapsed() < FRESH) {
-            return;
-        }
-        for dispatcher in server.dispatchers() {
-            // This does not end while a handler blocks the dispatcher.
-            dispatcher.sleep_until(Instant::now() + Duration::from_millis(1)).await;
-        }
-        workers_respond(server).await;
-        *seen() = Some(Instant::now());
     }
 }

@@ -22,6 +22,7 @@ mod fallback;
 pub(crate) mod host;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
+mod listening;
 pub(crate) mod overdue;
 mod rings;
 pub(crate) mod run;

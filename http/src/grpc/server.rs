@@ -22,8 +22,8 @@ use super::{
     reflection,
 };
 use crate::{
-    HEADERS,
     call::{self, headers},
+    config::HEADERS,
     http2::{Inflow, Responder},
     visit::Visit,
 };

@@ -25,7 +25,12 @@ use super::{
     Inflow, Inflows, Io, Limits, Responder, Side, broken,
     limits::{DECODED_HEADERS, RATION, RESETS},
 };
-use crate::{HEADERS, LAST_ANSWER, call, grpc, visit::Visit};
+use crate::{
+    call,
+    config::{HEADERS, LAST_ANSWER},
+    grpc,
+    visit::Visit,
+};
 
 /// A connection without requests gets a GOAWAY after this time, and ends after the same time again.
 const IDLE: Duration = Duration::from_secs(300);

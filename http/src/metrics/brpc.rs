@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use ucrpc_rpc::server::{Activity, MethodLatency, Monitor};
 
-use super::{Family, LONGEST, Labels, Process};
+use super::{
+    family::{Family, LONGEST, Labels},
+    process::Process,
+};
 
 /// brpc's defaults.
 const QUANTILES: [f64; 6] = [0.8, 0.9, 0.99, 0.999, 0.9999, 1.0];

@@ -2,7 +2,7 @@
 
 use std::{fs, sync::OnceLock};
 
-use super::Family;
+use super::family::Family;
 
 /// The unit of times in `/proc`, per second. It is the same on all processors that Rust supports.
 const TICKS: f64 = 100.0;

@@ -19,7 +19,7 @@ use tokio::{
 };
 use ucrpc_transport::{__private::os, __private::peer, ByteReader, ByteWriter, Connection, Keepalive, lock::Mutex};
 
-use super::{fill, scatter};
+use super::copy::{fill, scatter};
 
 pub(crate) struct Frames {
     writer: Mutex<ByteWriter>,

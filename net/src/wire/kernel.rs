@@ -18,7 +18,7 @@ use tokio::{
 };
 use ucrpc_transport::{__private::os, Error, Keepalive, SocketWatch, lock::Mutex};
 
-use super::{fill, scatter};
+use super::copy::{fill, scatter};
 
 /// How often a thread looks for sockets whose peers acknowledge nothing.
 const LOOK_EVERY: Duration = Duration::from_millis(300);

@@ -11,7 +11,7 @@
 //! All of this begins when both sides have sent their settings.
 
 mod allowance;
-mod config;
+pub(super) mod config;
 mod keepalive;
 pub(super) mod link;
 mod outlet;

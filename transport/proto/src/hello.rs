@@ -15,7 +15,7 @@ pub mod rails;
 pub(crate) use codec::with_mac;
 pub use codec::{decode, encode};
 
-use super::{auth, header::Credit};
+use super::{header::Credit, key};
 use crate::config::Lanes;
 
 /// The first bytes of every handshake message, and therefore of every native connection.
@@ -70,7 +70,7 @@ pub enum Want {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// A random number. It prevents the replay of an old conversation.
-    pub nonce: [u8; auth::LEN],
+    pub nonce: [u8; key::LEN],
     /// The sets of transports that the client can use.
     pub lanes: LaneSets,
     /// The id of the client's cluster key, if it has one.
@@ -159,7 +159,7 @@ pub struct ClientHello {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Challenge {
     /// A random number. It prevents the replay of an old response.
-    pub nonce: [u8; auth::LEN],
+    pub nonce: [u8; key::LEN],
     /// The set of UCX transports for the connection.
     pub lanes: Lanes,
     /// No key is needed, because both sides trust the network.
@@ -253,7 +253,7 @@ pub enum Message {
     /// Type 11. Names a Unix socket on which the client, which runs on the same host, can continue with shared memory.
     ShmInvite([u8; INVITE]),
     /// Type 12. The first message of each side on that socket, if they have a TLS session: a secret of that session.
-    Proof([u8; auth::LEN]),
+    Proof([u8; key::LEN]),
 }
 
 /// The result of decoding.

@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 use crate::{
     Error, ErrorKind, Result,
-    driver::{conn::State, core::Core, fallback},
-    event::{poller::Key, timer::TimerId},
+    driver::{conn::State, core::Core, fallback, listening::Listening},
+    event::poller::Key,
     link::{
         core::ConnCore,
         io::{Io, Source, Timer},
@@ -28,7 +28,6 @@ use crate::{
         placed::Placed,
     },
     tcp::{AcceptEnd, Sharing, Stream},
-    ucx,
 };
 
 /// How long a listener pauses when the process has run out of descriptors.
@@ -43,38 +42,6 @@ const LAST_CLIENTS: Duration = Duration::from_millis(20);
 
 /// How many connections to accept per turn.
 const ACCEPTS_PER_TURN: usize = 64;
-
-/// A listener in its dispatcher's table.
-pub(crate) struct Listening {
-    shared: Arc<ListenerShared>,
-    pub(crate) socket: ListenSocket,
-    source: Option<Key>,
-    timer: Option<TimerId>,
-    /// Since when clients have been waiting because the process has run out of descriptors.
-    exhausted: Option<Instant>,
-    /// When the log last said so.
-    warned: Option<Instant>,
-    /// When the listener drains, the socket is closed as soon as its queue is empty after this time.
-    closes_at: Option<Instant>,
-}
-
-impl Listening {
-    pub(crate) fn new(shared: Arc<ListenerShared>, socket: ListenSocket) -> Self {
-        Self { shared, socket, source: None, timer: None, exhausted: None, warned: None, closes_at: None }
-    }
-
-    pub(crate) fn shared(&self) -> &Arc<ListenerShared> {
-        &self.shared
-    }
-
-    /// The UCX listener, if this is one.
-    pub(crate) fn cm(&self) -> Option<&ucx::CmListener> {
-        match &self.socket {
-            ListenSocket::Cm(listener) => Some(listener),
-            ListenSocket::Stream(_) | ListenSocket::Shm(_) | ListenSocket::Adopted | ListenSocket::Mem => None,
-        }
-    }
-}
 
 impl Core {
     pub(crate) fn listen(&mut self, shared: Arc<ListenerShared>, socket: ListenSocket) {

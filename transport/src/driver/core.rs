@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     Error, ErrorKind,
-    driver::{accept::Listening, conn::Conn},
+    driver::{conn::Conn, listening::Listening},
     event::{poller::Key, table::Table},
     link::io::Io,
     shared::{

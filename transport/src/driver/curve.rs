@@ -9,7 +9,7 @@ use std::{
 use crate::{
     Error, ErrorKind, Result,
     config::Lanes,
-    driver::{accept::Listening, conn::State, core::Core, current},
+    driver::{conn::State, core::Core, current, listening::Listening},
     event::poller::Key,
     link::{io::Demand, ucx::workers::ManagedWorker},
     proto::negotiate,

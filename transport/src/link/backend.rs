@@ -7,7 +7,10 @@ use bytes::Bytes;
 use crate::{
     Error, ErrorKind, Result,
     event::poller::Edge,
-    link::{core::ConnCore, io::Io},
+    link::{
+        core::{ConnCore, Unsent},
+        io::Io,
+    },
     plan::{FetchReply, PendingId},
     proto::{
         control,
@@ -18,15 +21,6 @@ use crate::{
         send::{Budget, Numbering},
     },
 };
-
-/// Bytes that a transport has yet to send.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unsent {
-    /// Those whose number falls as they leave.
-    pub(crate) counted: u64,
-    /// Those of transfers that report only their end.
-    pub(crate) opaque: u64,
-}
 
 /// Carries the frames of one open connection. Opening is not part of this trait, because it differs too much between
 /// transports.

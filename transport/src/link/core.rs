@@ -16,7 +16,7 @@ use crate::{
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key, timer::TimerId},
     framing::Framer,
-    link::{io::Io, stall::Progress},
+    link::io::Io,
     memory::fork::Uninherited,
     plan::{Decision, PendingId},
     proto::{allowance::Allowance, connection::Connection, header::Credit},
@@ -25,6 +25,7 @@ use crate::{
         connection::{AppHalf, DriverHalf, NO_RECEIVER, Outgoing, Shared},
         dispatcher,
         inbox::Inbox,
+        info::Stall,
         listener::ListenerShared,
         placed::Placed,
     },
@@ -42,6 +43,38 @@ pub(crate) struct Idle {
     pub(crate) dismissed_at: Option<Instant>,
     /// Counts the connection among the idle ones on which a server keeps its heartbeat.
     pub(crate) watched: Option<Arc<()>>,
+}
+
+/// Bytes that a transport has yet to send.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Unsent {
+    /// Those whose number falls as they leave.
+    pub(crate) counted: u64,
+    /// Those of transfers that report only their end.
+    pub(crate) opaque: u64,
+}
+
+/// What the stall watchdog (`stall.rs`) saw the last time.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(super) sent: u64,
+    pub(super) unsent: Unsent,
+    pub(super) consumed: u64,
+    /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
+    pub(super) queued: bool,
+    pub(super) delivered: bool,
+    /// The first of the looks in a row at which no waiting frame had left.
+    pub(super) blocked_since: Option<Instant>,
+    pub(super) warning: Warning,
+}
+
+/// The log line about the current stall.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Warning {
+    #[default]
+    None,
+    Due(Stall, Instant),
+    Logged(Stall),
 }
 
 /// The state that every connection has, whatever transport carries it.

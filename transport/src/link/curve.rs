@@ -22,8 +22,8 @@ use crate::{
     event::poller::Key,
     link::{
         Backend,
-        backend::{Outlet, Unsent, send_first, send_queued},
-        core::ConnCore,
+        backend::{Outlet, send_first, send_queued},
+        core::{ConnCore, Unsent},
         curve::frames::{deliver, join},
         io::Io,
         receive,

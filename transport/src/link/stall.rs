@@ -7,7 +7,10 @@
 use std::time::{Duration, Instant};
 
 use crate::{
-    link::{Backend, backend::Unsent, core::ConnCore},
+    link::{
+        Backend,
+        core::{ConnCore, Progress, Unsent, Warning},
+    },
     proto::outage::transfer::SLOWEST,
     shared::{connection::Phase, info::Stall},
 };
@@ -15,34 +18,11 @@ use crate::{
 /// A stall is logged when it has been reported for this long.
 const LOGGED_AFTER: Duration = Duration::from_secs(3);
 
-/// What the watchdog saw the last time.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Progress {
-    sent: u64,
-    unsent: Unsent,
-    consumed: u64,
-    /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
-    queued: bool,
-    delivered: bool,
-    /// The first of the looks in a row at which no waiting frame had left.
-    blocked_since: Option<Instant>,
-    warning: Warning,
-}
-
 impl Progress {
     /// Returns true if the transfers in progress may only be slow.
     fn may_be_sending(&self, now: Instant) -> bool {
         self.blocked_since.is_none_or(|since| now < since + Duration::from_secs(self.unsent.opaque / SLOWEST))
     }
-}
-
-/// The log line about the current stall.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-enum Warning {
-    #[default]
-    None,
-    Due(Stall, Instant),
-    Logged(Stall),
 }
 
 impl Warning {

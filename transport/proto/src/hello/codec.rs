@@ -5,7 +5,7 @@ use super::{
     MAX_FIELDS_LEN, MAX_TEXT, MAX_WORKER_ADDRESS, MINOR, Message, Offer, OpeningId, REQUIRED_FIELD, Ready, Reject,
     Response, Transport, UcxInfo, Want,
 };
-use crate::{auth, config::Lanes, header::Credit, text::clip};
+use crate::{config::Lanes, header::Credit, key, text::clip};
 
 /// Field types. A number is never reused for another purpose.
 pub(super) mod field {
@@ -101,7 +101,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
 /// Adds space for a MAC to the end of an encoded message.
 pub(crate) fn with_mac(message: Vec<u8>) -> Vec<u8> {
     let mut out = Writer(message);
-    out.field(field::MAC, &[&[0; auth::LEN]]);
+    out.field(field::MAC, &[&[0; key::LEN]]);
     out.finish()
 }
 
@@ -430,20 +430,20 @@ impl<'a> Fields<'a> {
         if self.get(field::OFFER).is_none() {
             return Ok(None);
         }
-        let [rest @ .., sets, open] = self.array::<{ auth::LEN + 10 }>(field::OFFER)?;
+        let [rest @ .., sets, open] = self.array::<{ key::LEN + 10 }>(field::OFFER)?;
         if sets & !(RDMA | ALL) != 0 || open > 1 {
             return Err(HelloError::Value { field: field::OFFER, value: sets.max(open) });
         }
-        let (mut nonce, mut key) = ([0; auth::LEN], [0; 8]);
-        nonce.copy_from_slice(&rest[..auth::LEN]);
-        key.copy_from_slice(&rest[auth::LEN..]);
+        let (mut nonce, mut key) = ([0; key::LEN], [0; 8]);
+        nonce.copy_from_slice(&rest[..key::LEN]);
+        key.copy_from_slice(&rest[key::LEN..]);
         let key = u64::from_le_bytes(key);
         let lanes = LaneSets { rdma: sets & RDMA != 0, all: sets & ALL != 0 };
         Ok(Some(Offer { nonce, lanes, key: (key != 0).then_some(key), open: open == 1 }))
     }
 
     fn challenge(&self) -> Result<Challenge, HelloError> {
-        let [nonce @ .., set, open] = self.array::<{ auth::LEN + 2 }>(field::CHALLENGE)?;
+        let [nonce @ .., set, open] = self.array::<{ key::LEN + 2 }>(field::CHALLENGE)?;
         let lanes = match set {
             RDMA => Lanes::Rdma,
             ALL => Lanes::All,
