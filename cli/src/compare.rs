@@ -24,8 +24,8 @@ use self::{
 use crate::{
     Done,
     exit::{Exit, Failure},
+    measurement::{Wait, address, host, size},
     out,
-    perf::{Wait, address, host, size},
     tls::TlsArgs,
     units,
 };

@@ -61,7 +61,7 @@ use self::{
 use crate::{
     doctor::machine::Machine,
     exit::{Done, Exit, Failure},
-    out, perf, process, units,
+    measurement, out, process, units,
 };
 
 pub(crate) const HELP: &str = "\
@@ -269,7 +269,7 @@ fn cannot_write(path: &Path, error: &io::Error) -> Failure {
 }
 
 fn publish(args: &Args, report: &Report) -> Done {
-    let printed = out::line(&if args.json { perf::json(report)? } else { summary::text(report) });
+    let printed = out::line(&if args.json { measurement::json(report)? } else { summary::text(report) });
     if let Some(path) = &args.html {
         std::fs::write(path, Page(report).to_string()).map_err(|error| cannot_write(path, &error))?;
     }

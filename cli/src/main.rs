@@ -13,6 +13,7 @@ mod doctor;
 mod exit;
 #[cfg(feature = "full")]
 mod fabric;
+mod measurement;
 mod out;
 mod peer;
 mod perf;

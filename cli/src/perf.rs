@@ -3,11 +3,8 @@
 mod child;
 mod client;
 mod closed;
-pub(crate) mod host;
 mod idle;
 mod open;
-mod options;
-mod point;
 mod remote;
 mod run;
 mod schedule;
@@ -21,16 +18,13 @@ pub(crate) mod verify;
 mod wire;
 
 pub(crate) use self::{
-    child::{Description, Order},
     client::{Client, run as client},
     closed::Caller,
     open::{OpenLoop, check_rate},
-    options::{Mode, Protocol, Wait, address, dispatcher, size},
-    point::{Point, json, judge},
     schedule::Schedule,
     server::{Server, run as server},
     service::{PerfClient, PerfServer, Service, StatsRequest},
-    session::{Load, Side, connection_config, describe},
+    session::{Side, connection_config, describe},
 };
 use crate::{
     Done,

@@ -7,7 +7,7 @@ use measure::plot::Panel;
 use crate::{
     Done,
     exit::{Exit, Failure},
-    perf::{Mode, Point},
+    measurement::{Mode, Point},
 };
 
 /// Draws diagrams next to each other.

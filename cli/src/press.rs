@@ -20,9 +20,10 @@ use ucrpc::{
 use crate::{
     Done, call,
     exit::{Exit, Failure},
+    measurement::{Point, json, judge},
     out::{self, Progress},
     peer::Caller,
-    perf::{self, OpenLoop, Point, Schedule, Side, json},
+    perf::{self, OpenLoop, Schedule, Side},
     process::{self, Interrupt},
     target::{self, Target},
     units,
@@ -135,7 +136,7 @@ pub(crate) fn run(args: &Press) -> Done {
         } else {
             out::line(&format!("{}\n{}", Point::row_head(), point.row()))?;
         }
-        perf::judge(&[point])
+        judge(&[point])
     })
 }
 

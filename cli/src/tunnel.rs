@@ -17,8 +17,8 @@ use ucrpc_net::{Keepalive, TcpListener, TcpStream, ToSocketAddrs};
 use crate::{
     Done,
     exit::{Exit, Failure},
+    measurement,
     out::{self, Progress},
-    perf,
 };
 
 pub(crate) const HELP: &str = "\
@@ -38,10 +38,10 @@ const PIECE: usize = 64 << 10;
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Where to accept connections: tcp:// for any program, auto:// for another tunnel
-    #[arg(long, value_name = "ADDR", value_parser = perf::address)]
+    #[arg(long, value_name = "ADDR", value_parser = measurement::address)]
     listen: Address,
     /// Where to connect them to: tcp:// for any program, auto:// for another tunnel
-    #[arg(long, value_name = "ADDR", value_parser = perf::address)]
+    #[arg(long, value_name = "ADDR", value_parser = measurement::address)]
     to: Address,
 }
 

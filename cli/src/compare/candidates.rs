@@ -6,7 +6,7 @@ use ucrpc::Address;
 
 use crate::{
     exit::Failure,
-    perf::host::{Port, SYSFS, rdma_ports},
+    measurement::host::{Port, SYSFS, rdma_ports},
 };
 
 /// What a transport is compared with.

@@ -14,8 +14,8 @@ use super::{
 use crate::{
     Done,
     exit::{Exit, Failure},
+    measurement::{host::Facts, json as to_json},
     out,
-    perf::{host::Facts, json as to_json},
     plot::draw as draw_panels,
     units::rate_name,
 };

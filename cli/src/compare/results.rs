@@ -3,7 +3,7 @@
 use measure::{Case, Sample, Side, plot::Panel};
 
 use super::candidates::Candidate;
-use crate::perf::{Protocol, host::Facts};
+use crate::measurement::{Protocol, host::Facts};
 
 /// What is measured of a transport at each size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

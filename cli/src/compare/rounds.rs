@@ -17,8 +17,8 @@ use super::{
     results::{By, CandidateResult, Figure, Results, Run},
 };
 use crate::{
+    measurement::{Description, Load, Mode, Order, Protocol, Wait, host},
     out::Progress,
-    perf::{Description, Load, Mode, Order, Protocol, Wait, host},
     tls::TlsArgs,
 };
 

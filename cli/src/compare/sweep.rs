@@ -7,7 +7,7 @@ use measure::{number, plot::Panel, size_name};
 use serde::Serialize;
 
 use super::results::{By, CandidateResult, Figure};
-use crate::{out, perf::Protocol, units};
+use crate::{measurement::Protocol, out, units};
 
 /// The transport sends frames of up to this size eagerly, whatever the threshold is.
 const ALWAYS_EAGER: usize = 8 << 10;

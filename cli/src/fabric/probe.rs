@@ -27,9 +27,10 @@ use super::{
 };
 use crate::{
     exit::{Done, Exit, Failure},
+    measurement::{self, Mode},
     out::{self, Progress},
     peer,
-    perf::{self, Caller, Mode, PerfClient, PerfServer, Service, verify},
+    perf::{self, Caller, PerfClient, PerfServer, Service, verify},
 };
 
 const SMALL_SIZE: usize = 64;
@@ -53,7 +54,7 @@ pub(super) fn run() -> Done {
         DispatcherConfig::default().key(setup.key.parse::<ClusterKey>()?).shared_memory(false).ucx(setup.uses_rdma);
     let dispatchers = Dispatchers::spawn(settings.threads.unwrap_or(1), &config, Placement::RoundRobin)?;
     let (_server, access) = serve(&setup, &dispatchers)?;
-    out::line(&perf::json(&(access, ucx))?)?;
+    out::line(&measurement::json(&(access, ucx))?)?;
 
     let region = MemoryRegion::from_owner(vec![0x5a; settings.size]);
     let payload = region.try_take(0..settings.size)?.freeze();
@@ -65,12 +66,12 @@ pub(super) fn run() -> Done {
         let answer = match parse(&line)? {
             Task::Check { server, token, purpose } => {
                 let result = runtime.block_on(client.limit(client.check(server, token, purpose)));
-                perf::json(&result.map(|channels| checked = Some((channels, purpose))))
+                measurement::json(&result.map(|channels| checked = Some((channels, purpose))))
             }
             Task::Measure => {
                 let (channels, purpose) =
                     checked.take().ok_or_else(|| Failure::usage("there is no connection to measure"))?;
-                perf::json(&runtime.block_on(client.limit(client.measure(&channels, purpose))))
+                measurement::json(&runtime.block_on(client.limit(client.measure(&channels, purpose))))
             }
         };
         out::line(&answer?)?;
@@ -95,7 +96,7 @@ fn parse<T: DeserializeOwned>(line: &str) -> Result<T, Failure> {
 fn load_ucx() -> Result<Ucx, Failure> {
     let report = ucx_report();
     let library = report.library.map_err(|reason| Failure::new(Exit::NoUcx, reason.to_string()))?;
-    Ok(Ucx { version: perf::host::version(&library), settings: report.must_agree })
+    Ok(Ucx { version: measurement::host::version(&library), settings: report.must_agree })
 }
 
 /// Starts the service of `perf server`, for clients to which the agent has given the token.

@@ -2,47 +2,21 @@
 
 use std::io::BufRead;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use ucrpc::{Code, transport::ucx_report_so_far};
 
-use super::{
-    Wait,
-    host::{self, Facts},
-    json,
-    session::{Load, Session},
+use super::session::Session;
+use crate::{
+    Done,
+    exit::Failure,
+    measurement::{Description, Order, Wait, host, json},
+    out,
 };
-use crate::{Done, exit::Failure, out};
 
 /// How many facts about its host a server may put into a report.
 const MAX_FACTS: usize = 200;
 /// How many characters the name or the value of such a fact may have.
 const MAX_FACT_LENGTH: usize = 2000;
-
-/// What `perf compare` asks for.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum Order {
-    /// The answer is a [`Description`].
-    Describe,
-    /// The answer is a [`Point`](super::Point). Both sides wait in this way while they measure, and sleep otherwise.
-    Measure(Load, Wait),
-    /// The answer is a `Result` with the address of the server's new `ucx_perftest`.
-    StartPerftest,
-}
-
-/// What a client knows about its connection.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Description {
-    pub(crate) transport: String,
-    pub(crate) fallback_reason: Option<String>,
-    /// The version of UCX, if the connection has loaded it.
-    pub(crate) ucx: Option<String>,
-    /// Facts about the client's host.
-    pub(crate) client: Facts,
-    /// Facts about the server's host, or why it does not take part in a comparison.
-    pub(crate) server: Result<Facts, String>,
-    pub(crate) server_has_perftest: bool,
-}
 
 /// Answers orders until standard input ends.
 pub(super) async fn obey(mut session: Session) -> Done {

@@ -4,15 +4,11 @@ use std::{path::PathBuf, time::Duration};
 
 use ucrpc::{Address, raw::streaming::StreamConfig};
 
-use super::{
-    Mode, Side, address, check_rate, child, idle,
-    point::{Point, json, judge},
-    session::{Load, Session},
-    size,
-};
+use super::{Side, check_rate, child, idle, session::Session};
 use crate::{
     Done,
     exit::Failure,
+    measurement::{Load, Mode, Point, address, json, judge, size},
     out, plot,
     process::{self, Interrupt},
     units,

@@ -10,12 +10,11 @@ use measure::Tally;
 use ucrpc::{Code, Status};
 
 use super::{
-    Mode,
     run::Run,
     service::{Payload, PerfClient},
     tasks::{all, yield_now},
 };
-use crate::{exit::Failure, out::Progress};
+use crate::{exit::Failure, measurement::Mode, out::Progress};
 
 /// Makes the calls of one mode on one channel.
 #[derive(Clone)]

@@ -9,13 +9,13 @@ use serde::Serialize;
 use ucrpc::{Channel, Dispatcher};
 
 use super::{
-    json,
     session::{Session, connect},
     tasks::all,
 };
 use crate::{
     Done,
     exit::{Exit, Failure},
+    measurement::json,
     out::{self, Progress},
     process, units,
 };

@@ -20,11 +20,10 @@ use ucrpc::{
     transport::{Error, ListenConfig},
 };
 
-use super::{
-    Wait,
+use super::wire;
+use crate::measurement::{
+    Protocol, Wait,
     host::{self, Facts},
-    options::Protocol,
-    wire,
 };
 
 /// How long a `ucx_perftest` may live. A measurement takes at most 5 s and its warm-up.

@@ -7,7 +7,6 @@ use ucrpc::{
 };
 
 use super::{
-    Wait, address, dispatcher,
     remote::Remote,
     service::{PerfServer, Service},
     session::raw_address,
@@ -16,6 +15,7 @@ use super::{
 use crate::{
     Done,
     exit::{Exit, Failure},
+    measurement::{Wait, address, dispatcher},
     out, process,
     tls::TlsArgs,
 };

@@ -7,8 +7,8 @@ use ucrpc::{
     transport::spawn_local,
 };
 
-use super::{Wait, remote::Remote};
-use crate::process;
+use super::remote::Remote;
+use crate::{measurement::Wait, process};
 
 #[allow(unreachable_pub, missing_docs, reason = "generated for any crate")]
 mod generated {

@@ -11,7 +11,6 @@ use std::{
 
 use bytes::Bytes;
 use measure::{Tally, Usage};
-use serde::{Deserialize, Serialize};
 use ucrpc::{
     Address, Channel, Code, Dispatcher, LocalDispatcher, MemoryRegion, Status,
     transport::Tls,
@@ -19,9 +18,8 @@ use ucrpc::{
 };
 
 use super::{
-    Mode, OpenLoop, Protocol, Schedule, Wait,
+    OpenLoop, Schedule,
     closed::Caller,
-    point::Point,
     run::Run,
     service::{Host, Nothing, PerfClient, StatsReply, StatsRequest},
     streams::Echoes,
@@ -30,6 +28,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Failure},
+    measurement::{Load, Mode, Point, Protocol, Wait, dispatcher},
     out::Progress,
     peer,
     process::Interrupt,
@@ -58,7 +57,7 @@ pub(crate) struct Side {
 
 impl Side {
     pub(crate) fn dispatcher(&self) -> Result<LocalDispatcher, Failure> {
-        super::dispatcher(self.wait, self.pin)
+        dispatcher(self.wait, self.pin)
     }
 
     /// Opens all connections and says on stderr what they run over.
@@ -80,20 +79,6 @@ impl Side {
         }
         Ok(channels)
     }
-}
-
-/// One measurement, as it was asked for.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Load {
-    pub(crate) mode: Mode,
-    pub(crate) size: usize,
-    pub(crate) depth: usize,
-    pub(crate) time: Duration,
-    pub(crate) warmup: Duration,
-    /// Calls per second. Without it, each call follows the response to an earlier one.
-    pub(crate) rate: Option<f64>,
-    /// For frames without RPC: the protocol that both sides use instead of choosing by size.
-    pub(crate) protocol: Option<Protocol>,
 }
 
 /// What sets connections below RPC apart: frames go one way only, and their protocol.
