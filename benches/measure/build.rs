@@ -24,8 +24,8 @@ fn checked_out() -> Option<String> {
         let output = Command::new("git").args(args).output().ok().filter(|output| output.status.success())?;
         Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    // Deeper down, it is another project's repository, with a copy of this package.
-    git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix.matches('/').count() == 1)?;
+    // Under any other path, it is another project's repository, with a copy of this package.
+    git(&["rev-parse", "--show-prefix"]).filter(|prefix| prefix == "benches/measure/")?;
     // The log of HEAD grows with every commit and checkout.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]) {
         println!("cargo:rerun-if-changed={log}");

@@ -1,16 +1,16 @@
 //! What must hold when the JSON converter gets any bytes, as JSON and as protobuf.
 
-use std::sync::LazyLock;
+use std::{path::Path, sync::LazyLock};
 
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 use ucrpc_json::{Dialect, Layout, read, write};
 
-/// Has the schema with each kind of field. Both packages that use this file are next to `json/`.
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../json/tests");
-
-/// The message `kinds.All`.
+/// The message `kinds.All`, which has each kind of field.
 pub static ALL: LazyLock<MessageDescriptor> = LazyLock::new(|| {
-    let mut compiler = protox::Compiler::new([FOLDER]).expect("the folder exists");
+    // The two packages that use this file lie at different depths.
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|above| above.join("http/json/tests"));
+    let folder = folders.find(|folder| folder.is_dir()).expect("the package is in the repository");
+    let mut compiler = protox::Compiler::new([folder]).expect("the folder exists");
     compiler.open_file("kinds.proto").expect("the schema is valid");
     compiler.descriptor_pool().get_message_by_name("kinds.All").expect("the schema has it")
 });

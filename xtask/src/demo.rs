@@ -1,4 +1,4 @@
-//! `cargo xtask demo`: finds a card for the program in `demo/`, and runs it. With options, it compares all transports instead.
+//! `cargo xtask demo`: finds a card for the program in `xtask/demo/`, and runs it. With options, it compares all transports instead.
 
 use std::{
     io::{self, Write},

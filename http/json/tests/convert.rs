@@ -1,7 +1,7 @@
 //! The converter against protobuf's JSON mapping, prost-reflect's converter and Python's `json_format`.
 
 #[allow(unreachable_pub, reason = "the fuzz target uses it from another crate")]
-#[path = "../../fuzz/src/json.rs"]
+#[path = "../../../fuzz/src/json.rs"]
 mod checks;
 mod random;
 
@@ -207,7 +207,7 @@ fn indented_json_looks_as_usual() {
 
 #[test]
 fn the_corpus_is_read_as_its_names_say_and_no_change_of_it_breaks_the_converter() {
-    let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/json")).unwrap();
+    let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/json")).unwrap();
     for file in folder.map(Result::unwrap) {
         let (name, bytes) = (file.file_name().into_string().unwrap(), std::fs::read(file.path()).unwrap());
         // The fuzzer's own files have no such name.
