@@ -312,6 +312,27 @@ impl ChannelBuilder {
     /// [repeatable](super::Call::repeatable) call that was sent, everything else on that connection fails.
     ///
     /// The server needs no setting. One that has set a keepalive or is older than 0.1.5 does not wait, and nor does `ucx+cm://`.
+    ///
+    /// # When only RDMA fails
+    ///
+    /// A connection over RDMA waits only while the card retries. If TCP still works, new calls take it as soon as no earlier request
+    /// can run after them.
+    ///
+    /// An end of a connection is in mid-transfer while one of its sends or reads is unfinished, or while the peer has not confirmed
+    /// more than 64 KiB. An end that is not in that state gives up at its keepalive deadline, which the other end sees as
+    /// `ECONNRESET`. Otherwise the deadline fails nothing, and a channel on `auto://` does this:
+    ///
+    /// | what waits on the connection | at the deadline |
+    /// |---|---|
+    /// | only [repeatable](super::Call::repeatable) calls that the retry policy and its budget would repeat, without `receive_into` or this setting | The server confirms that it has dropped them, and they are sent again over TCP, in any order. That counts as an attempt. |
+    /// | only typed streams | They wait for the card, and new calls take TCP. |
+    /// | anything else | It waits for the card. New calls queue behind it, but those of a cluster or of tonic's tunnel take TCP. |
+    ///
+    /// If the connection breaks before the server has confirmed, the calls fail without a retry, because their first copies could
+    /// still start. A connection that has carried a byte stream always waits for the card, so that no call passes its messages.
+    ///
+    /// Heavy load can look like a broken path. So the channel also waits for the card if the client and the server both still receive
+    /// from other peers over RDMA, and may do so during an RDMA read of 8 MiB or more.
     pub fn outage_timeout(mut self, timeout: Duration) -> Self {
         self.settings.outage_timeout = Some(timeout.min(outage::MAX_PATIENCE));
         self
