@@ -90,6 +90,13 @@ pub mod transport {
 /// - Responses have no `date` header, and the user agent is `tonic/0.14`.
 /// - HTTP/2's own tuning, such as its frame size, has no effect.
 /// - A warning that `ucrpc.Tunnel1/Call` has held its dispatcher means that no CPU was free.
+///
+/// Flow control and keepalives differ further if the channel comes from `Channel::from`, or if you serve a `Tunnel` on your own ucrpc
+/// server:
+///
+/// - A stream's window is the smaller of the client's and the server's settings, so raise it on both sides.
+/// - A keepalive does not detect that the peer's tokio runtime is stuck, because ucrpc's I/O thread still answers the pings.
+/// - If 1 GiB of messages lies unread on a dispatcher for 2 s, the streams with the most unread data fail with `ResourceExhausted`.
 pub mod tunnel {
     /// tonic itself, for a library that accepts only its `Channel`. Such a channel speaks gRPC.
     pub use tonic as upstream;

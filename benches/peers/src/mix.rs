@@ -140,7 +140,7 @@ impl FromStr for Mix {
             }
             "upload" => transfers(Call { request_bytes: number << 20, ..Call::QUICK }),
             "download" => transfers(Call { response_bytes: number << 20, ..Call::QUICK }),
-            _ => return Err(format!("there is no load {name}: docs/benchmarks.md lists them")),
+            _ => return Err(format!("there is no load {name}: benches/README.md lists them")),
         })
     }
 }

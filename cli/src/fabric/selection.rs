@@ -2,6 +2,15 @@
 //!
 //! A port is skipped only on evidence that it is not meant for RDMA between hosts. For a port that cannot be used, the evidence is that
 //! *like* hosts, whose ports have the same names, do without it too.
+//!
+//! A port is skipped if:
+//!
+//! - `--ports` or the agent's `UCX_NET_DEVICES` leaves it out;
+//! - it has no physical link on any like host;
+//! - its device has no verbs, or manages `NVSwitch` chips, which only an agent that runs as root can see;
+//! - it has no GID or no device file, and its host has a usable port that is at least as fast. That is normal in a container, which
+//!   sees all ports but is given only some. Such a port still counts as faulty if a like host was given the port of that name, and
+//!   has been given more ports than this host.
 
 use std::collections::BTreeMap;
 

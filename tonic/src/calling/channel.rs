@@ -91,6 +91,10 @@ impl Channel {
 /// connection may have more than 1,024 streams. Handlers see the authority `localhost`. Streams have ucrpc's flow control, so they fail
 /// if too many messages lie unread.
 ///
+/// Such a channel sends all requests at once, because data that came later would escape its timeout and retries, and could exceed the
+/// limit for unread messages. Wrap it in tower's `ConcurrencyLimit`. Otherwise only ucrpc's limits for running calls bound its
+/// requests.
+///
 /// # Panics
 ///
 /// Outside of a tokio runtime.

@@ -41,7 +41,12 @@ pub struct PoolConfig {
     ///
     /// Over RDMA, the frames of silent peers leave this quota for a second one of the same size. Their buffers may be a quarter larger.
     ///
-    /// Over TCP, default windows may together grow by a quarter of this quota, which they do not take from it.
+    /// Over TCP, default windows may together grow by a quarter of this quota, which they do not take from it. Those of one connection
+    /// may grow by an eighth. The windows of streams, those of connections and the credit of tonic's tunnel each have such a budget.
+    ///
+    /// The quota rises by twice that growth while it lasts, so growth fails no stream even if all readers stop at once. A reader that
+    /// stops keeps what was under way. An idle window shrinks within seconds, but that of a paused peer stays until it answers or its
+    /// connection ends.
     pub receive_quota: u64,
     /// Bytes that may be in use for sending. Default: 1 GiB.
     pub send_quota: u64,
