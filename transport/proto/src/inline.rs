@@ -5,6 +5,9 @@
 //! only while it is very probably far from full: when no transfer is in progress, and few messages have left since the peer was last heard.
 //! That covers a call whose latency matters, and leaves out the messages that pile up for a lost peer. The announcement of a
 //! rendezvous always gets [padding](crate::padding) instead, because we cannot choose how UCX sends it.
+//!
+//! We do not raise UCX's limit for inline sends. A call of 64 bytes misses it by ten bytes on `rc_verbs`, but a card that supports
+//! less than a raised limit could make no queue pair. `rc_mlx5` has room for such a call.
 
 use crate::shares::Lengths;
 

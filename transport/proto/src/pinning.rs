@@ -10,6 +10,8 @@
 //! - A region is pinned again once as many bytes as it has were copied from it. A sparse one rests first, and needs room for its holes.
 //!
 //! Regions are named by their first address, and must not touch. A step takes logarithmic time, for each hole of its region at most.
+//!
+//! Moving the data that the application keeps out of its region would avoid the holes, but would cost every transfer a copy.
 
 mod limit;
 mod region;

@@ -4,7 +4,8 @@
 //! have posted: completions and send buffers, which belong to the whole worker. Therefore the queue pairs are short, a worker takes
 //! only so many connections that all of them may be full at once, and each connection reserves the locked memory for that.
 //!
-//! Counting our own sends instead would miss UCX's fragments and acknowledgements.
+//! Counting our own sends instead would miss UCX's fragments and acknowledgements. Only the length of a queue pair bounds all that UCX
+//! posts. A smaller flow-control window or a longer completion queue only moves the limit, and finite retries would lose a paused peer.
 //!
 //! A connection that cannot use TCP gets a share even if none is left, which *overbooks* its worker. Silent peers can then hold up
 //! that worker's other connections. Its buffers stay bounded, because each one in use takes a completion.

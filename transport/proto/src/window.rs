@@ -11,6 +11,9 @@
 //!    the application has consumed the excess.
 //!
 //! A peer that does not know the [`Note`]s ignores the request and makes none, so its windows stay as they are.
+//!
+//! The reader does not use the kernel's round trip, which ends at a proxy, and omits the time that a message spends on a capped flow.
+//! Doubling for every reader that keeps up would put 20 MiB in front of the other calls on a slow link.
 
 mod reader;
 mod reserve;

@@ -2,6 +2,8 @@
 //!
 //! A sender keeps its frames until the peer sends a receipt. If a side connection breaks, the peer says how many frames it has taken,
 //! and reads no more there. The others then take the main connection, which is there for as long as they matter.
+//!
+//! Calls need no numbers there. Another flow would spare the small calls a short wait, but there may be none left.
 
 use std::time::{Duration, Instant};
 

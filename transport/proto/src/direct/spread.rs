@@ -3,6 +3,9 @@
 //! UCX has no argument that names the queue pair of a get, and always takes the best one for which it has a key. So a key that is cut down
 //! to one of the peer's cards chooses the port. Nothing can choose between two queue pairs of the same port, but from version 1.20 on,
 //! UCX can split the long gets over them.
+//!
+//! A receiver takes the peer's two cards by turns. A single port has two queue pairs from 400 Gb/s on, and reads above 128 KiB are
+//! then split in two, which costs a second post. UCX 1.19 could only split all reads, so it keeps the rendezvous for the long ones.
 
 use super::LENGTHS;
 

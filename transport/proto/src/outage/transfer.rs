@@ -5,7 +5,8 @@
 //! either card owes an acknowledgement, both send a heartbeat over RDMA. The transfer is stuck if nothing arrives in either
 //! direction, and the load cannot explain that for both.
 //!
-//! This ends no connection, because the card may still succeed. [`ClientRules`](super::ClientRules) decides what to do.
+//! This ends no connection, because a card reports no progress within a read, and may still succeed. [`ClientRules`](super::ClientRules)
+//! lets a channel leave only if that fails nothing, so a wrong guess costs a repeated call and a new connection.
 //!
 //! UCX cannot cancel what it has posted, so a client that only closed its end could see an old request run after newer ones. It therefore
 //! sends [`LEAVE`] on the control socket, and goes on only after [`LEFT`]. The end of that socket is no answer, because a proxy may have ended it.
