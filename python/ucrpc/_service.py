@@ -109,6 +109,9 @@ class Service(Servable):
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
 
+      In an older torch, such as 2.6, `from_dlpack` refuses 8-bit floats. Annotate those as `torch.Tensor`, or receive
+      them with `into`.
+
     Otherwise values arrive in JSON's form: tensors as NumPy's arrays, tuples as lists, and keys as strings.
     Dataclasses, models and sets are refused, and the server logs one warning about the annotations that cannot hold.
     """
@@ -190,6 +193,9 @@ class Service(Servable):
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
         - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
           one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.
+
+        Tensors on a GPU that could change before they leave are cloned on their device first: in async streams, and as
+        results of async handlers or behind interceptors. Large results in pieces are not cloned, as described below.
 
         A call travels in pieces if its arguments or the caller's `into` have more than 64 MiB or 10,000 arrays, the
         method does not stream, and both sides are newer than 0.1.1. Metrics list it as `METHOD:pieces`.

@@ -65,7 +65,9 @@ pub struct DispatcherConfig {
     /// long queues if the process can afford them. Sizes that are set in UCX's own variables win.
     ///
     /// This is for hosts with many small clients. A short queue holds 256 messages of up to 8 KiB from all connections together. If
-    /// more arrive before the dispatcher takes them, none is lost, but their senders wait for a millisecond or longer.
+    /// more arrive before the dispatcher takes them, none is lost, but their senders wait for a millisecond or longer. The
+    /// card tells them *receiver not ready*. When 64 servers on the simulated card sent 768 answers to a busy client, that happened to
+    /// two thirds of the answers with short queues, and to none with long ones, which hold 4,096 messages.
     ///
     /// Other dispatchers keep their queues. Memory that dispatchers of both kinds transfer counts twice against `ulimit -l`.
     pub short_rdma_queues: bool,
@@ -198,6 +200,14 @@ pub struct ConnectionConfig {
     ///
     /// UCX's transport `ud` has its own timeout of 30 s. On `ucx://`, the connection to a paused peer can also end
     /// early when another peer dies or disconnects. That takes 2 s over UCX's shared memory, and 20 s over its TCP.
+    ///
+    /// Over RDMA, a silent peer costs other connections neither RDMA nor their calls. That does not hold in these cases:
+    ///
+    /// - The transport is UD or DC, or you size the send queues yourself, as with `UCX_RC_TX_QUEUE_LEN`.
+    /// - A UCX worker takes more connections than it has shares of its send buffers, and logs a warning. `ucx://` does that where
+    ///   `auto://` takes TCP, and a listener on `ucx+cm://` keeps one worker.
+    /// - The data of silent peers exceeds their own receive quota. They are then disconnected if others need the memory.
+    /// - During the first three keepalive intervals of a peer's silence, its data may still count against the ordinary quota.
     pub pause_timeout: Option<Duration>,
     /// How long the peer may pause in the middle of a frame. Within this time, the frame must end or
     /// [`frame_progress`](Self::frame_progress) more bytes of it must arrive; otherwise the connection ends. The whole

@@ -15,7 +15,7 @@ usage: rdma-vm.sh [options] [--] COMMAND [ARG...]
   --mem MIB        memory per guest                    (default 1024)
   --timeout S      wall-clock bound, boot included     (default 600)
   --mtu N          MTU of the guests' Ethernet         (default 4200: RDMA MTU 4096)
-  --net MODE       veth: two joined devices in each guest, rxe0 + rxe1
+  --net MODE       veth: two joined devices in each guest, rxe0 (10.77.0.1) + rxe1 (10.77.0.2)
                    eth:  one device, rxe0              (default veth if 1 node)
   --accel A        auto, kvm or tcg                    (default auto)
   --env NAME       also hand this variable to COMMAND  (repeatable)

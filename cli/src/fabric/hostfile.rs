@@ -1,4 +1,6 @@
 //! Reads lists of hosts as Slurm and MPI write them, besides the entries that a channel takes.
+//!
+//! The user, the slots and Open MPI's `port=` are ignored, because they are meant for ssh and `mpirun`.
 
 /// The most entries that a list may stand for. A channel takes no more.
 pub(super) const MAX_ENTRIES: usize = 10_000;

@@ -117,6 +117,8 @@ impl<T> Streaming<T> {
     /// That runtime must keep running, and its end cancels the call. tokio may run the task only when the sending task
     /// awaits again, so call `tokio::task::yield_now` between a `send` and a long computation.
     ///
+    /// Outside a runtime, that task runs on one of ucrpc's own threads.
+    ///
     /// # Panics
     ///
     /// If `capacity` is 0.

@@ -41,6 +41,8 @@ impl ServerBuilder {
     ///
     /// Handlers of the method must not use `attachment` and `take_attachment`, which need the bytes at once.
     ///
+    /// This is not the default, because a handler that asks for its attachment late pays for another copy.
+    ///
     /// Over TCP and shared memory, all later frames of a connection are behind such an attachment, and over UCX they are behind 48
     /// of them. So the server moves the attachment out of their way if its handler awaits something else first, or has not asked
     /// for it within 50 ms, or if the server cannot send responses without the client's flow-control messages. Over shared
