@@ -108,8 +108,7 @@ class Service(Servable):
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
-
-      In an older torch, such as 2.6, `from_dlpack` refuses 8-bit floats. Annotate those as `torch.Tensor`, or receive
+    - In an older torch, such as 2.6, `from_dlpack` refuses 8-bit floats. Annotate those as `torch.Tensor`, or receive
       them with `into`.
 
     Otherwise values arrive in JSON's form: tensors as NumPy's arrays, tuples as lists, and keys as strings.

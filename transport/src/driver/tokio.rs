@@ -2,6 +2,9 @@
 //!
 //! It lets tasks of a dispatcher use tokio, and tokio watch a dispatcher. For callers that borrow a loop, it yields and wakes without
 //! unparking workers for nothing. Those functions work on any executor, and only their speed depends on the details of tokio.
+//!
+//! Handlers have no cooperative budget of tokio. Its public API starts one only in a task or inside `block_on`, where a handler's own
+//! `block_on` would panic.
 
 mod wakes;
 mod yielding;
