@@ -82,6 +82,28 @@ pub fn configure() -> Builder {
 const ALL: &str = "_all_packages.rs";
 
 /// Configures the generated code.
+///
+/// # Examples
+///
+/// This generates only a client. A `build.rs` leaves out [`Self::out_dir`], so that `include_proto!` finds the code.
+///
+/// ```
+/// # let temporary = tempfile::tempdir()?;
+/// # let folder = temporary.path();
+/// let proto = folder.join("hello.proto");
+/// std::fs::write(&proto, r#"
+///     syntax = "proto3";
+///     package hello;
+///     service Greeter { rpc Greet(Text) returns (Text); }
+///     message Text { string text = 1; }
+/// "#)?;
+///
+/// ucrpc_build::configure().build_server(false).out_dir(folder).compile(&[proto], &[folder])?;
+///
+/// let code = std::fs::read_to_string(folder.join("hello.rs"))?;
+/// assert!(code.contains("struct GreeterClient") && !code.contains("struct GreeterServer"));
+/// # Ok::<(), std::io::Error>(())
+/// ```
 #[derive(Debug)]
 #[must_use = "nothing is generated before `compile`"]
 pub struct Builder {

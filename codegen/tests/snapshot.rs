@@ -10,6 +10,13 @@ fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests"))
 }
 
+fn compare(generated: &str, snapshot: &Path) {
+    if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
+        fs::write(snapshot, generated).unwrap();
+    }
+    assert_eq!(generated, fs::read_to_string(snapshot).unwrap(), "{} is out of date", snapshot.display());
+}
+
 #[test]
 fn generated_code_matches_the_snapshot() {
     let out = tempfile::tempdir().unwrap();
@@ -21,11 +28,22 @@ fn generated_code_matches_the_snapshot() {
         .unwrap();
     for name in ["ucrpc.test.rs", "ucrpc.test.shared.rs"] {
         let generated = fs::read_to_string(out.path().join(name)).unwrap();
-        let snapshot = root().join("snapshots").join(name);
-        if std::env::var_os("UPDATE_SNAPSHOTS").is_some() {
-            fs::write(&snapshot, &generated).unwrap();
-        }
-        assert_eq!(generated, fs::read_to_string(&snapshot).unwrap(), "{name} differs from its snapshot");
+        compare(&generated, &root().join("snapshots").join(name));
+    }
+}
+
+/// The examples in the documentation of `ucrpc-rpc` cannot name the crate `ucrpc`, so their code gets other paths.
+#[test]
+fn the_api_documentation_runs_the_code_that_is_generated_today() {
+    let (out, protos) = (tempfile::tempdir().unwrap(), root().join("../../examples/proto"));
+    for package in ["hello", "words"] {
+        let builder = ucrpc_build::configure().out_dir(out.path()).emit_rerun_if_changed(false);
+        builder.compile(&[protos.join(format!("{package}.proto"))], &[&protos]).unwrap();
+
+        let generated = fs::read_to_string(out.path().join(format!("{package}.rs"))).unwrap();
+        let generated =
+            generated.replace("::ucrpc::__generated", "::ucrpc::generated").replace("::ucrpc::", "::ucrpc_rpc::");
+        compare(&generated, &root().join(format!("../../rpc/tests/docs/{package}.rs")));
     }
 }
 

@@ -89,6 +89,28 @@ impl Channel {
 /// Configures a channel: its servers, credentials, retries and hedges.
 ///
 /// [`Self::connect`] and [`Self::connect_lazy`] report mistakes, such as an invalid address.
+///
+/// # Examples
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use std::time::Duration;
+/// # use ucrpc_rpc::{Channel, client::RetryPolicy};
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = start(GreeterServer::new(Hello));
+/// # let address = server.address();
+/// let channel = Channel::builder(address) // For example, "auto://node7:8000".
+///     .timeout(Duration::from_secs(30))
+///     .retry(RetryPolicy::default().max_attempts(2))
+///     .connect()
+///     .await?;
+///
+/// let reply = GreeterClient::new(channel).greet(HelloRequest { name: "Ada".into() }).await?;
+/// assert_eq!(reply.greeting, "Hello, Ada!");
+/// # Ok(()) }
+/// ```
 #[must_use = "no channel before `connect` or `connect_lazy`"]
 pub struct ChannelBuilder {
     addresses: Vec<Address>,

@@ -28,6 +28,29 @@ pub enum ConnectionType {
 /// [`ucrpc_transport::LocalDispatcher::block_on`], local tasks and handlers) a call involves no other thread. The
 /// connections close after the last clone and the last call are dropped.
 ///
+/// # Examples
+///
+/// Generated clients make their calls through a channel. [`Channel::builder`] has its settings.
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use ucrpc_rpc::Channel;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = start(GreeterServer::new(Hello));
+/// # let address = server.address();
+/// let channel = Channel::connect(address).await?; // For example, "auto://node7:8000".
+///
+/// // Both clients use the same connection.
+/// for name in ["Ada", "Grace"] {
+///     let client = GreeterClient::new(channel.clone());
+///     client.greet(HelloRequest { name: name.into() }).await?;
+/// }
+/// assert_eq!((channel.stats().calls, channel.connection_infos().len()), (2, 1));
+/// # Ok(()) }
+/// ```
+///
 /// # Callers read their own answers
 ///
 /// With the default dispatchers, a task that awaits a call or the next message of a stream runs the event loop of its channel on its

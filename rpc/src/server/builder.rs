@@ -39,6 +39,37 @@ const GRACE: Duration = Duration::from_secs(20);
 ///
 /// [`Self::start`] reports mistakes, such as an invalid address or a service that was added twice.
 ///
+/// # Examples
+///
+/// `ucrpc-build` generates the trait `Greeter`, `GreeterServer` and `GreeterClient` from a `.proto` file.
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use ucrpc_rpc::{CallContext, Server, Status};
+/// struct Hello;
+///
+/// impl Greeter for Hello {
+///     async fn greet(&self, _cx: &mut CallContext, request: HelloRequest) -> Result<HelloReply, Status> {
+///         Ok(HelloReply { greeting: format!("Hello, {}!", request.name) })
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let server = Server::builder()
+///     .service(GreeterServer::new(Hello))
+///     .concurrent(true)
+///     .max_concurrency(1000)
+///     .listen("auto://127.0.0.1:0") // The system chooses the port.
+///     .start()?;
+///
+/// let client = GreeterClient::connect(server.address()).await?;
+/// let reply = client.greet(HelloRequest { name: "Ada".into() }).await?;
+/// assert_eq!(reply.greeting, "Hello, Ada!");
+/// # Ok(()) }
+/// ```
+///
 /// # Load shedding
 ///
 /// A server counts as overloaded once a call has missed its deadline while more work was queued than fits into that call's

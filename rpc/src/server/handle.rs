@@ -30,6 +30,28 @@ type Listening = Mutex<Option<Listener>>;
 /// (those of `ucx+cm://` a moment later). To know that its services are dropped with it, call [`Self::shutdown`] first.
 ///
 /// If its tokio runtime shuts down next, as when `main` returns, that waits up to a second for handlers that are being polled.
+///
+/// # Examples
+///
+/// [`ServerBuilder`](super::ServerBuilder) shows the service `Hello`.
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use std::time::Duration;
+/// # use ucrpc_rpc::Server;
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let server = Server::builder().service(GreeterServer::new(Hello)).listen("auto://127.0.0.1:0").start()?;
+/// let client = GreeterClient::connect(server.address()).await?;
+/// client.greet(HelloRequest::default()).await?;
+/// assert_eq!(server.stats().started, 1);
+///
+/// // Running calls get 10 s to end, and later ones fail.
+/// server.shutdown(Duration::from_secs(10)).await;
+/// assert!(client.greet(HelloRequest::default()).await.is_err());
+/// # Ok(()) }
+/// ```
 #[must_use = "dropping a server stops it"]
 pub struct Server {
     pub(super) inner: Arc<ServerInner>,

@@ -176,6 +176,42 @@ impl Sink<Bytes> for StreamWriter {
 }
 
 /// Both halves of a stream of bytes.
+///
+/// # Examples
+///
+/// A client opens the stream next to an ordinary call, with [`Call::open_stream`](crate::client::Call::open_stream). The handler accepts
+/// its [`StreamOffer`](crate::service::StreamOffer).
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use ucrpc_rpc::{CallContext, Status, service::StreamOffer, streaming::StreamConfig};
+/// struct Mirror;
+///
+/// impl Greeter for Mirror {
+///     async fn greet(&self, cx: &mut CallContext, _request: HelloRequest) -> Result<HelloReply, Status> {
+///         let mut stream = StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?;
+///         // The response opens the stream, so another task has to use it.
+///         tokio::spawn(async move {
+///             while let Some(message) = stream.next().await {
+///                 stream.send(message?).await?;
+///             }
+///             Ok::<_, Status>(())
+///         });
+///         Ok(HelloReply::default())
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = start(GreeterServer::new(Mirror));
+/// # let client = GreeterClient::connect(server.address()).await?;
+/// let (_reply, mut stream) = client.greet(HelloRequest::default()).open_stream(StreamConfig::default()).await?;
+/// stream.send(&b"ping"[..]).await?;
+/// assert_eq!(stream.next().await.unwrap()?, "ping");
+/// stream.close();
+/// # Ok(()) }
+/// ```
 pub struct ByteStream {
     reader: StreamReader,
     writer: StreamWriter,

@@ -45,13 +45,43 @@ type Next<T> = Poll<Option<Result<T, Status>>>;
 ///
 /// # Examples
 ///
+/// These are both ends of `rpc Split(Text) returns (stream Text)` and of `rpc Count(stream Text) returns (Total)`.
+/// [`StreamSender`] shows a method in which both sides stream.
+///
 /// ```
-/// # use ucrpc_rpc::{Code, Status, Streaming};
-/// # async fn example() -> Result<(), Status> {
-/// let mut numbers = Streaming::iter([Ok(1), Ok(2), Err(Status::new(Code::EIO, "the disk is gone"))]);
-/// while let Some(number) = numbers.next().await {
-///     println!("{}", number?);
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use ucrpc_rpc::{CallContext, Status, Streaming};
+/// struct Editor;
+///
+/// impl Words for Editor {
+///     async fn split(&self, _cx: &mut CallContext, request: Text) -> Result<Streaming<Text>, Status> {
+///         let words: Vec<_> = request.text.split(' ').map(|word| Ok(Text { text: word.into() })).collect();
+///         Ok(Streaming::iter(words))
+///     }
+///
+///     async fn count(&self, _cx: &mut CallContext, mut texts: Streaming<Text>) -> Result<Total, Status> {
+///         let mut words = 0;
+///         while let Some(text) = texts.next().await {
+///             words += text?.text.split(' ').count() as u64;
+///         }
+///         Ok(Total { words })
+///     }
 /// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = start(WordsServer::new(Editor));
+/// # let client = WordsClient::connect(server.address()).await?;
+/// let mut replies = client.split(Text { text: "one two".into() }).await?;
+/// let mut words = Vec::new();
+/// while let Some(reply) = replies.next().await {
+///     words.push(reply?.text);
+/// }
+/// assert_eq!(words, ["one", "two"]);
+///
+/// let texts = ["one two", "three"].map(|text| Ok(Text { text: text.into() }));
+/// assert_eq!(client.count(Streaming::iter(texts)).await?.words, 3);
 /// # Ok(()) }
 /// ```
 pub struct Streaming<T> {

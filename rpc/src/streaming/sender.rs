@@ -39,6 +39,44 @@ impl<T: Message> SenderState<T> {
 
 /// Sends the messages of a [`Streaming`](crate::Streaming) from another task. Call [`Self::finish`] after the last one: if the sender is
 /// dropped before, the reader gets an error.
+///
+/// # Examples
+///
+/// Both ends of `rpc Shout(stream Text) returns (stream Text)` get a sender from [`Streaming::channel`](crate::Streaming::channel).
+///
+/// ```
+/// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
+/// # use api::*;
+/// # use ucrpc_rpc::{CallContext, Status, Streaming};
+/// struct Editor;
+///
+/// impl Words for Editor {
+///     async fn shout(&self, _cx: &mut CallContext, mut texts: Streaming<Text>) -> Result<Streaming<Text>, Status> {
+///         let (mut sender, replies) = Streaming::channel(16);
+///         tokio::spawn(async move {
+///             while let Some(text) = texts.next().await {
+///                 sender.send(Text { text: text?.text.to_uppercase() }).await?;
+///             }
+///             sender.finish();
+///             Ok::<_, Status>(())
+///         });
+///         Ok(replies)
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let server = start(WordsServer::new(Editor));
+/// # let client = WordsClient::connect(server.address()).await?;
+/// let (mut sender, texts) = Streaming::channel(16);
+/// let mut replies = client.shout(texts).await?;
+/// sender.send(Text { text: "ping".into() }).await?;
+/// assert_eq!(replies.next().await.unwrap()?.text, "PING");
+///
+/// sender.finish();
+/// assert!(replies.next().await.is_none());
+/// # Ok(()) }
+/// ```
 pub struct StreamSender<T> {
     messages: mpsc::Sender<T>,
     slice: TimeSlice,

@@ -43,7 +43,7 @@ impl ServerBuilder {
     /// Cancellations, errors and the frames of streams wait for those in flight. At a peer of release 0.1.3 or older all frames do, so it
     /// gets a quarter of these sizes. Calls pass each other in this way even where there can be no side connection. None opens while all
     /// large frames stay, and come from a `MemoryRegion` or from ucrpc's own buffers, unless a handler receives attachments
-    /// on demand.
+    /// on demand. A list of 128 KiB or more also opens one if any of its pieces is shorter than 64 KiB, as in a list of small pages.
     ///
     /// A side connection does not count in [`ServerStats::connections`](crate::server::ServerStats::connections) or in the lists of
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
@@ -55,7 +55,10 @@ impl ServerBuilder {
     ///
     /// A busy connection opens up to four, but at most half as many as there are cores. They close when they are idle.
     /// If one breaks, the calls go on. Frames that it has lost are sent again over TCP, unless the peer has release 0.1.5 or older.
-    /// Otherwise such a loss ends the main connection. While 64 MiB of large responses wait for a client, the server reads none of its requests.
+    /// Otherwise such a loss ends the main connection.
+    ///
+    /// While more than 64 MiB of large responses wait for a client, the server reads none of its requests. Once the unread responses of
+    /// all clients take a quarter of [`Self::max_running_bytes`], a single large response that waits has the same effect.
     ///
     /// Between hosts over TCP, a connection takes up to 16 if that doubles its rate, and each stream spreads over all of them. Only for
     /// that purpose do ordered servers, and servers and channels with dispatchers of your choice, get side connections. Those run on the
