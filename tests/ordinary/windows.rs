@@ -1,7 +1,6 @@
 //! Default windows that grow on a long link. The tests look at the bytes that are under way, and never at a rate.
 
 mod credit;
-mod link;
 mod scene;
 mod streams;
 

@@ -7,7 +7,6 @@ mod bodies;
 mod node;
 mod pairing;
 mod plan;
-mod proxy;
 
 use std::time::Duration;
 
@@ -15,15 +14,13 @@ use libtest_mimic::Trial;
 use rustix::process::Signal;
 use testkit::{
     child::{self, Peer},
+    relay::{Party, Relay},
     scale::scaled,
     wait::eventually,
 };
 use tokio::runtime::Runtime;
 
-use self::{
-    plan::{End, Late, NAMED, Plan, SEEDED, STUCK, Side},
-    proxy::Proxy,
-};
+use self::plan::{End, Late, NAMED, Plan, SEEDED, STUCK, Side};
 use crate::{cable::Cable, counts::Counts, hosts};
 
 const BOTH: [Side; 2] = [Side::Client, Side::Server];
@@ -52,11 +49,24 @@ pub fn run(runtime: &Runtime, name: &str) {
     }
 }
 
+/// From now on, `relay` takes no connection, and neither side learns that the other has closed its socket.
+fn hold_closes(relay: &Relay) {
+    relay.close();
+    relay.pairs().iter().for_each(|pair| pair.hold_close(true));
+}
+
+/// Tells one side that its control sockets have ended.
+fn close_sockets(relay: &Relay, side: Side) {
+    let party = if side == Side::Client { Party::Client } else { Party::Server };
+    relay.pairs().iter().for_each(|pair| pair.close(party));
+}
+
 struct Case {
     plan: Plan,
     nodes: [Peer; 2],
     bystander: Peer,
-    proxy: Proxy,
+    /// It carries the control sockets.
+    relay: Relay,
 }
 
 impl Case {
@@ -77,9 +87,9 @@ impl Case {
         environment.push(("BYSTANDER", &address));
 
         let mut nodes = ["client", "server"].map(|side| Peer::start_with("late", side, &environment));
-        let proxy = Proxy::start(&nodes[Side::Server as usize].read_address());
-        let mut case = Self { plan, nodes, bystander, proxy };
-        case.tell(Side::Client, &format!("connect {}", case.proxy.address));
+        let relay = Relay::transparent(nodes[Side::Server as usize].read_address());
+        let mut case = Self { plan, nodes, bystander, relay };
+        case.tell(Side::Client, &format!("connect {}", case.relay.address()));
 
         // These agree on direct reads, and register the pools.
         for _ in 0..2 {
@@ -133,7 +143,7 @@ impl Case {
         let reads = self.count(delayed, "reads");
         let cable = if self.plan.late == Late::Reads { Cable::LateReads } else { Cable::LateSends };
         cable.set(self.node(delayed));
-        self.proxy.lag();
+        hold_closes(&self.relay);
 
         self.tell(Side::Client, "start");
         if is_named && self.plan.late == Late::Reads && self.tell(delayed, "reads-directly") == "true" {
@@ -150,18 +160,18 @@ impl Case {
     /// Returns when the first side has given the connection up.
     fn end(&mut self) {
         match self.plan.end {
-            End::Socket(side) => self.proxy.cut(side),
+            End::Socket(side) => close_sockets(&self.relay, side),
             End::Paused(side) => {
                 self.node(side).pause();
                 // A paused peer is given up only if it holds memory.
                 if self.tell(side.other(), "outlast") == "connected" {
-                    self.proxy.cut(side.other());
+                    close_sockets(&self.relay, side.other());
                 }
             }
             End::Unplugged(side) => Cable::Unplugged.set(self.node(side)),
             End::Killed(side) => {
                 self.node(side).signal(Signal::KILL);
-                self.proxy.cut(side.other());
+                close_sockets(&self.relay, side.other());
             }
             End::DispatcherStops(side) => _ = self.tell(side, "stop"),
             End::Closes(side) => _ = self.tell(side, "close"),
@@ -189,7 +199,7 @@ impl Case {
         }
         self.await_silence();
 
-        BOTH.into_iter().for_each(|side| self.proxy.cut(side));
+        BOTH.into_iter().for_each(|side| close_sockets(&self.relay, side));
         self.tell_all(&living, "ended");
         self.tell_all(&living, "returned");
 

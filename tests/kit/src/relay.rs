@@ -1,5 +1,6 @@
 //! A relay between clients and a server, over TCP or Unix sockets. A test decides what happens to each connection.
 
+mod latency;
 mod pair;
 
 use std::{
@@ -8,20 +9,22 @@ use std::{
     net::{Shutdown, SocketAddr, ToSocketAddrs},
     path::Path,
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
     thread,
+    time::Duration,
 };
 
 use rustix::net::{RecvFlags, recv};
 use socket2::{SockAddr, SockFilter, Socket, Type};
 
+use self::latency::Delayed;
 pub use self::pair::{Pair, Party};
 
 const BACKLOG: i32 = 1024;
 
-/// Accepts connections until it is dropped. Those that are open then go on.
+/// Accepts connections until it is closed or dropped. Those that are open then go on.
 pub struct Relay {
     address: String,
     shared: Arc<Shared>,
@@ -32,6 +35,23 @@ struct Shared {
     server: SockAddr,
     open: AtomicU64,
     cuts: AtomicU64,
+    is_closed: AtomicBool,
+    pairs: Mutex<Vec<Weak<Pair>>>,
+    delayed: Delayed,
+}
+
+impl Shared {
+    /// Waits for the next client. Returns `None` when the relay is closed.
+    fn accept(&self) -> Option<Socket> {
+        while !self.is_closed.load(SeqCst) {
+            match self.listener.accept() {
+                Ok((client, _)) => return Some(client),
+                // Some tests run out of descriptors on purpose.
+                Err(_) => thread::sleep(Duration::from_millis(1)),
+            }
+        }
+        None
+    }
 }
 
 impl Relay {
@@ -54,11 +74,19 @@ impl Relay {
             None => format!("{scheme}{}", listener.local_addr().unwrap().as_socket().unwrap()),
         };
 
-        let shared = Arc::new(Shared { listener, server, open: 0.into(), cuts: 0.into() });
+        let shared = Arc::new(Shared {
+            listener,
+            server,
+            open: 0.into(),
+            cuts: 0.into(),
+            is_closed: false.into(),
+            pairs: Mutex::default(),
+            delayed: Delayed::default(),
+        });
         let (relay, serve) = (shared.clone(), Arc::new(serve));
         thread::spawn(move || {
             for number in 0.. {
-                let Ok((client, _)) = relay.listener.accept() else { return };
+                let Some(client) = relay.accept() else { return };
                 relay.open.fetch_add(1, SeqCst);
                 let link = Link { number, client, relay: relay.clone() };
                 let serve = serve.clone();
@@ -76,9 +104,35 @@ impl Relay {
         })
     }
 
+    /// Forwards each connection as a [`Pair`], which the test gets from [`Self::pairs`].
+    pub fn transparent(server: impl Display) -> Self {
+        Self::start(server, |link| {
+            if let Some(pair) = link.into_pair() {
+                pair.forward(|_| Duration::ZERO);
+            }
+        })
+    }
+
     /// The address for clients, in the same form as the server's.
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    /// The port for clients of a TCP server.
+    pub fn port(&self) -> u16 {
+        self.address.rsplit(':').next().unwrap().parse().expect("the relay listens on TCP")
+    }
+
+    /// Refuses new connections. Those that are open go on.
+    pub fn close(&self) {
+        self.shared.is_closed.store(true, SeqCst);
+        // This makes `accept` fail.
+        let _ = self.shared.listener.shutdown(Shutdown::Both);
+    }
+
+    /// The open connections that [`Link::into_pair`] has connected, oldest first.
+    pub fn pairs(&self) -> Vec<Arc<Pair>> {
+        self.shared.pairs.lock().unwrap().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// Lets it run until the process ends, and returns its address.
@@ -101,8 +155,7 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        // This makes `accept` fail.
-        let _ = self.shared.listener.shutdown(Shutdown::Both);
+        self.close();
         if let Some(path) = self.address.strip_prefix("unix://") {
             let _ = std::fs::remove_file(path);
         }

@@ -41,7 +41,7 @@ impl Network {
         let state = Arc::<Mutex<State>>::default();
         let shared = state.clone();
         let relay = Relay::start(format!("127.0.0.1:{port}"), move |link| {
-            let Some(pair) = link.into_pair().map(Arc::new) else { return };
+            let Some(pair) = link.into_pair() else { return };
             let mut state = shared.lock().unwrap();
             state.pairs.push(Arc::downgrade(&pair));
             pair.hold_close(state.holds_closes);

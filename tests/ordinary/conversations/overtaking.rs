@@ -1,7 +1,5 @@
 //! The proxy holds the last frames of a stream on the side connection, and nothing on the main one may make them useless.
 
-use std::sync::atomic::Ordering::SeqCst;
-
 use testkit::wait::until;
 use ucrpc::Code;
 
@@ -31,19 +29,19 @@ async fn open(scene: &PlannedPair, (kind, leader): (Kind, Leader)) -> (Party, Pa
 async fn hold_tail(scene: &PlannedPair, shape: (Kind, Leader), end: End) -> Party {
     let (mut leader, follower) = open(scene, shape).await;
 
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     for len in TAIL {
         assert!(leader.writer.send(content(len, len)).await);
     }
     leader.writer.end(end);
 
-    until("the proxy holds the tail", || scene.proxy.held.load(SeqCst) == 1).await;
+    until("the proxy holds the tail", || scene.proxy.held() == 1).await;
     until("the call has ended", || scene.server.stats().running == 0).await;
     follower
 }
 
 async fn read_tail(scene: &PlannedPair, mut follower: Party, end: End) {
-    scene.proxy.holds.send_replace(false);
+    scene.proxy.hold(false);
     for len in TAIL {
         assert!(follower.reader.next().await.unwrap().unwrap() == content(len, len));
     }
@@ -124,9 +122,9 @@ pub async fn a_stream_whose_messages_become_small_returns_in_order(over: &'stati
         let (mut second, _reader) = open(&scene, (Kind::Bytes, leader)).await;
         // The frame that announces the window comes before the second message, and so before the pause.
         assert!(first.writer.send(content(0, 0)).await);
-        scene.proxy.holds.send_replace(true);
+        scene.proxy.hold(true);
         assert!(first.writer.send(content(0, TAIL[0])).await);
-        until("the proxy holds the message", || scene.proxy.held.load(SeqCst) == 1).await;
+        until("the proxy holds the message", || scene.proxy.held() == 1).await;
 
         tokio::time::sleep(PAUSE).await;
         assert!(first.writer.send(content(0, 1)).await);
@@ -134,14 +132,14 @@ pub async fn a_stream_whose_messages_become_small_returns_in_order(over: &'stati
             scene.round_trips().await;
             assert!(second.writer.send(content(0, TAIL[0])).await);
             scene.round_trips().await;
-            scene.proxy.holds.send_replace(false);
+            scene.proxy.hold(false);
         };
         assert!(tokio::join!(first.writer.send(content(0, 2)), others).0);
         for len in [0, TAIL[0], 1, 2] {
             assert_eq!(follower.reader.next().await.unwrap().unwrap().len(), len);
         }
 
-        scene.proxy.holds.send_replace(true);
+        scene.proxy.hold(true);
         assert!(first.writer.send(content(0, 100)).await);
         let next = tokio::time::timeout(LONG / 5, follower.reader.next()).await;
         next.expect("the stream has returned").unwrap().unwrap();

@@ -1,11 +1,13 @@
 //! Side connections as the flows of a network. The servers are ordered, and both ends have dispatchers of their own, as in Python.
 
+use std::fmt::Debug;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use testkit::wait::{Wait, until};
+use testkit::wait::{Wait, holds, until};
 use ucrpc::raw::__private::force_flows;
 use ucrpc::transport::PoolConfig;
 use ucrpc::{Channel, Dispatcher, DispatcherConfig, Status, Streaming};
@@ -31,10 +33,18 @@ async fn ordered(over: &Over, config: DispatcherConfig) -> Scene {
     .await
 }
 
+/// Repeats `traffic` until the number of the server's flows is in `range`, because only traffic makes it open or close some.
+async fn until_flows(scene: &Scene, range: impl RangeBounds<u64> + Debug, traffic: impl AsyncFn()) {
+    let is_in_range = async || {
+        traffic().await;
+        let open = scene.sides();
+        holds(range.contains(&open), || open)
+    };
+    Wait::up_to(Duration::from_secs(60)).asking(&format!("the server has {range:?} flows"), is_in_range).await;
+}
+
 async fn open_flows(scene: &Scene, count: u64) {
-    while scene.sides() < count {
-        stream_up(scene.client.clone(), 2).await.unwrap();
-    }
+    until_flows(scene, count.., async || stream_up(scene.client.clone(), 2).await.unwrap()).await;
     // Its response is behind the server's confirmation.
     echo(scene.client.clone(), 0, 10).await.unwrap();
 }
@@ -50,8 +60,7 @@ async fn chat_past_a_held_flow(scene: &Scene) -> impl Future<Output = Result<(),
     }
 
     let before = scene.proxy.on_sides.load(SeqCst);
-    scene.proxy.holds_from.store(3, SeqCst);
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold_from(Some(3));
     tokio::spawn(async move {
         for number in 0..WINDOW / MESSAGE {
             _ = sender.send(request(number)).await;
@@ -65,7 +74,7 @@ async fn chat_past_a_held_flow(scene: &Scene) -> impl Future<Output = Result<(),
         responses.next().await.transpose().map(|more| assert!(more.is_none()))
     });
 
-    let is_ahead = || scene.proxy.held.load(SeqCst) > 0 && scene.proxy.on_sides.load(SeqCst) > before + 40 * MIB;
+    let is_ahead = || scene.proxy.held() > 0 && scene.proxy.on_sides.load(SeqCst) > before + 40 * MIB;
     until("the other flows are far ahead", is_ahead).await;
     async { reading.await.unwrap() }
 }
@@ -83,7 +92,7 @@ pub async fn the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader(ove
         echo(scene.client.clone(), seed, LARGE).await.unwrap();
     }
 
-    scene.proxy.holds.send_replace(false);
+    scene.proxy.hold(false);
     chat.await.unwrap();
     for _ in 0..5 {
         unread.next().await.unwrap().unwrap();
@@ -96,8 +105,8 @@ pub async fn a_stream_whose_flows_break_while_frames_wait_for_their_turn_goes_on
     open_flows(&scene, 4).await;
 
     let chat = chat_past_a_held_flow(&scene).await;
-    scene.proxy.cut.notify_waiters();
-    scene.proxy.holds_from.store(usize::MAX, SeqCst);
+    scene.proxy.cut_sides();
+    scene.proxy.hold(false);
     chat.await.unwrap();
 }
 
@@ -107,22 +116,18 @@ pub async fn the_calls_of_an_ordered_server_take_no_flow(over: &'static Over) {
     open_flows(&scene, 2).await;
 
     // More flows open while requests wait for the main connection. A call that took one would not end.
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     force_flows(16);
-    loop {
-        let is_last = scene.sides() == 16;
-        try_join_all((0..16).map(|seed| echo(scene.client.clone(), seed, LARGE))).await.unwrap();
-        if is_last {
-            return;
-        }
-    }
+    let calls = async || _ = try_join_all((0..16).map(|seed| echo(scene.client.clone(), seed, LARGE))).await.unwrap();
+    until_flows(&scene, 16.., calls).await;
+    calls().await;
 }
 
 pub async fn no_call_passes_a_byte_stream_of_an_ordered_server(over: &'static Over) {
     force_flows(4);
     let scene = ordered(over, DispatcherConfig::default()).await;
     open_flows(&scene, 4).await;
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
 
     let mut ends = scene.byte_stream().await;
     for _ in 0..2 {
@@ -135,7 +140,7 @@ pub async fn no_call_passes_a_byte_stream_of_an_ordered_server(over: &'static Ov
         for number in 0..3 {
             tokio::select! {
                 message = reader.next() => assert!(message.unwrap().unwrap() == content(number, MESSAGE)),
-                () = until("ever", || scene.proxy.held.load(SeqCst) > 0) => panic!("a call has passed message {number}"),
+                () = until("ever", || scene.proxy.held() > 0) => panic!("a call has passed message {number}"),
             }
         }
         ends.reverse();
@@ -180,8 +185,8 @@ pub async fn a_refused_connection_gives_half_of_the_flows_back(over: &'static Ov
     force_flows(8);
     let scene = ordered(over, DispatcherConfig::default()).await;
     open_flows(&scene, 8).await;
-    scene.proxy.close();
-    let is_closed = async || tokio::net::TcpStream::connect(("127.0.0.1", scene.proxy.port)).await.is_err();
+    scene.proxy.relay.close();
+    let is_closed = async || tokio::net::TcpStream::connect(("127.0.0.1", scene.proxy.relay.port())).await.is_err();
     Wait::up_to(LONG).asking("the proxy refuses connections", is_closed).await;
 
     force_flows(16);
@@ -200,9 +205,7 @@ pub async fn flows_keep_no_client_out_and_close_when_nobody_wants_them(over: &'s
     echo(EchoClient::new(other), 0, 10).await.unwrap();
 
     force_flows(1);
-    while scene.sides() > 0 {
-        stream_down(scene.client.clone(), 3).await.unwrap();
-    }
+    until_flows(&scene, ..=0, async || stream_down(scene.client.clone(), 3).await.unwrap()).await;
 }
 
 /// Client and server share this process's six places, and a connection takes one only if more are free than it has.

@@ -75,21 +75,20 @@ pub async fn without_repeats_a_cut_fails_calls_only_if_frames_were_lost(over: &'
     let start = || tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
     let running = start();
     echo(scene.client.clone(), 0, LARGE).await.unwrap();
-    scene.proxy.cut.notify_waiters();
+    scene.proxy.cut_sides();
     until("the server has closed it", || scene.sides() == 0).await;
     scene.open_side().await;
     assert!(!running.is_finished() && scene.client.caller().stats().connects == 1);
 
     for request in [EchoRequest::default(), EchoRequest { sleep_ms: LARGE as u32, ..EchoRequest::default() }] {
         let attachment = content(0, if request.sleep_ms == 0 { LARGE } else { 0 });
-        let held = scene.proxy.held.load(SeqCst);
-        scene.proxy.holds.send_replace(true);
+        scene.proxy.hold(true);
         let lost = tokio::spawn(scene.client.echo(request).attachment(attachment).max_attempts(1).into_future());
-        scene.until_held(held + 1).await;
-        scene.proxy.cut.notify_waiters();
+        scene.until_held(1).await;
+        scene.proxy.cut_sides();
         let status = lost.await.unwrap().unwrap_err();
         assert!(is_connection_error(status.code()) && status.message().contains("lost frames"), "{status}");
-        scene.proxy.holds.send_replace(false);
+        scene.proxy.hold(false);
         until("the main connection has ended", || scene.server.connection_infos().is_empty()).await;
         scene.open_side().await;
     }
@@ -101,7 +100,7 @@ pub async fn a_lost_keepalive_of_an_idle_side_connection_fails_no_call(over: &'s
     let running = tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
     scene.proxy.swallows_below.store(1, SeqCst);
     until("a keepalive is lost", || scene.proxy.swallowed.load(SeqCst) > 0).await;
-    scene.proxy.cut.notify_waiters();
+    scene.proxy.cut_sides();
     until("the server has closed the side connection", || scene.sides() == 0).await;
 
     scene.state.gate.send_replace(true);
@@ -218,16 +217,16 @@ pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Ove
         ucrpc::raw::client::Call::<_, _, EchoRequest>::new(client.caller().clone(), JOIN, EchoRequest::default());
     let (_, mut stream) =
         call.timeout(LONG).metadata("in-task", "yes").open_stream(StreamConfig::default()).await.unwrap();
-    proxy.holds.send_replace(true);
+    proxy.hold(true);
     for number in 0..3 {
         stream.send(prost::Message::encode_to_vec(&message(number))).await.unwrap();
     }
-    until("the proxy holds them", || proxy.held.load(SeqCst) == 1).await;
+    until("the proxy holds them", || proxy.held() == 1).await;
     stream.close();
     drop(client);
     tokio::time::sleep(Duration::from_millis(200)).await;
     assert_eq!(server.connection_infos().len(), 1);
-    proxy.holds.send_replace(false);
+    proxy.hold(false);
     until("the handler has all messages", || state.joined.load(SeqCst) == 3).await;
     until("the connection has closed", || server.connection_infos().is_empty()).await;
 }

@@ -1,13 +1,11 @@
-//! A TCP proxy that treats side connections differently from main ones.
+//! The rules by which a [`Relay`] treats side connections differently from main ones.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, watch};
+use testkit::relay::{Link, Pair, Party, Relay};
 
 /// A read of up to this many bytes is only a server's frame that keeps a side connection alive, perhaps inside TLS.
 const KEEP_ALIVE_LEN: usize = 48;
@@ -28,147 +26,144 @@ pub struct Delays {
 }
 
 pub struct Proxy {
-    pub port: u16,
-    /// The port that main connections lead to, and the same for side connections.
+    pub relay: Relay,
+    /// The ports that main connections and side connections lead to.
     pub mains_to: AtomicU16,
     pub sides_to: AtomicU16,
     /// Unless it is 0, two of three side connections lead to this port instead, as behind a load balancer.
     pub others_to: AtomicU16,
     /// How many side connections have come.
     pub sides: AtomicUsize,
-    /// The bytes that main connections have passed, and the same for side connections.
+    /// The bytes that main connections and side connections have passed.
     pub on_main: AtomicUsize,
     pub on_sides: AtomicUsize,
     pub delays: Mutex<Delays>,
-    /// While this is true, side connections pass nothing but keep-alives.
-    pub holds: watch::Sender<bool>,
-    /// That applies only to the side connections that come from this one on, counted from 0.
-    pub holds_from: AtomicUsize,
-    /// How many directions of them have bytes that are held.
-    pub held: AtomicUsize,
     /// Side connections with lower numbers drop all that they read, and count the bytes in `swallowed`.
     pub swallows_below: AtomicUsize,
     pub swallowed: AtomicUsize,
     /// While this is true, the server's offers say that it repeats no frames, as those of release 0.1.5 do.
     pub hides_repeats: AtomicBool,
-    /// Closes all side connections, and the same for main connections.
-    pub cut: Notify,
-    pub cut_mains: Notify,
-    /// Closes one side connection for each `notify_one`.
-    pub cut_one: Notify,
-    closes: Notify,
+    connections: Mutex<Connections>,
+}
+
+#[derive(Default)]
+struct Connections {
+    /// Each side connection has its number, counted from 0, and each main connection `None`.
+    all: Vec<(Option<usize>, Weak<Pair>)>,
+    /// The number of the first side connection that is held.
+    first_held: Option<usize>,
+}
+
+impl Connections {
+    fn open(&self) -> impl Iterator<Item = (Option<usize>, Arc<Pair>)> {
+        self.all.iter().filter_map(|(side, pair)| Some((*side, pair.upgrade().filter(|pair| !pair.is_cut())?)))
+    }
+
+    fn apply_hold(&self) {
+        for (side, pair) in self.open() {
+            let is_held = self.first_held.is_some() && side >= self.first_held;
+            pair.hold_reads(is_held.then_some(KEEP_ALIVE_LEN + 1));
+        }
+    }
 }
 
 impl Proxy {
-    pub async fn start(to: u16) -> Arc<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let proxy = Arc::new(Self {
-            port: listener.local_addr().unwrap().port(),
-            mains_to: to.into(),
-            sides_to: to.into(),
-            others_to: 0.into(),
-            sides: 0.into(),
-            on_main: 0.into(),
-            on_sides: 0.into(),
-            delays: Mutex::default(),
-            holds: watch::Sender::new(false),
-            holds_from: 0.into(),
-            held: 0.into(),
-            swallows_below: 0.into(),
-            swallowed: 0.into(),
-            hides_repeats: false.into(),
-            cut: Notify::new(),
-            cut_mains: Notify::new(),
-            cut_one: Notify::new(),
-            closes: Notify::new(),
-        });
-        let own = proxy.clone();
-        tokio::spawn(async move {
-            loop {
-                let accepted = tokio::select! {
-                    accepted = listener.accept() => accepted,
-                    () = own.closes.notified() => return,
-                };
-                // Some cases run out of descriptors on purpose.
-                if let Ok((client, _)) = accepted {
-                    tokio::spawn(own.clone().serve(client));
-                }
+    pub fn start(to: u16) -> Arc<Self> {
+        Arc::new_cyclic(|own: &Weak<Self>| {
+            let own = own.clone();
+            Self {
+                relay: Relay::start(localhost(to), move |link| _ = own.upgrade().and_then(|own| own.serve(link))),
+                mains_to: to.into(),
+                sides_to: to.into(),
+                others_to: 0.into(),
+                sides: 0.into(),
+                on_main: 0.into(),
+                on_sides: 0.into(),
+                delays: Mutex::default(),
+                swallows_below: 0.into(),
+                swallowed: 0.into(),
+                hides_repeats: false.into(),
+                connections: Mutex::default(),
             }
-        });
-        proxy
+        })
     }
 
-    /// Accepts no more connections.
-    pub fn close(&self) {
-        self.closes.notify_one();
+    /// While `holds` is true, side connections pass nothing but keep-alives.
+    pub fn hold(&self, holds: bool) {
+        self.hold_from(holds.then_some(0));
     }
 
-    async fn serve(self: Arc<Self>, mut client: TcpStream) -> std::io::Result<()> {
-        let cut = self.cut.notified();
-        let cut_mains = self.cut_mains.notified();
+    /// Holds the side connections from the number `first` on, including those that come later. `None` lets all go on.
+    pub fn hold_from(&self, first: Option<usize>) {
+        let mut connections = self.connections.lock().unwrap();
+        connections.first_held = first;
+        connections.apply_hold();
+    }
 
-        let mut first = [0; 4];
-        client.read_exact(&mut first).await?;
-        let is_side = first == *b"UCRS";
+    /// How many directions of side connections have bytes that are held.
+    pub fn held(&self) -> usize {
+        self.connections.lock().unwrap().open().map(|(_, pair)| pair.held()).sum()
+    }
+
+    pub fn cut_mains(&self) {
+        self.cut(false, usize::MAX);
+    }
+
+    pub fn cut_sides(&self) {
+        self.cut(true, usize::MAX);
+    }
+
+    pub fn cut_oldest_side(&self) {
+        self.cut(true, 1);
+    }
+
+    fn cut(&self, are_sides: bool, most: usize) {
+        let connections = self.connections.lock().unwrap();
+        connections.open().filter(|(side, _)| side.is_some() == are_sides).take(most).for_each(|(_, pair)| pair.cut());
+    }
+
+    fn serve(&self, link: Link) -> Option<()> {
+        let is_side = link.magic()? == *b"UCRS";
+
+        // Under this lock, a cut or a hold reaches every connection that `sides` has counted.
+        let mut connections = self.connections.lock().unwrap();
         let side = is_side.then(|| self.sides.fetch_add(1, SeqCst));
         let port = match side {
             Some(number) if number % 3 < 2 && self.others_to.load(SeqCst) > 0 => &self.others_to,
             Some(_) => &self.sides_to,
             None => &self.mains_to,
         };
-        let mut server = TcpStream::connect(("127.0.0.1", port.load(SeqCst))).await?;
-        server.set_nodelay(true)?;
-        client.set_nodelay(true)?;
-        server.write_all(&first).await?;
+        let pair = link.into_pair_with(localhost(port.load(SeqCst)))?;
+        connections.all.push((side, Arc::downgrade(&pair)));
+        connections.apply_hold();
+        drop(connections);
 
-        let (from_client, to_client) = client.into_split();
-        let (from_server, to_server) = server.into_split();
-        let up = self.copy(from_client, to_server, side, |delay| delay.up);
-        let down = self.copy(from_server, to_client, side, |delay| delay.down);
-        let both = async { tokio::try_join!(up, down) };
-        tokio::select! {
-            copied = both => copied.map(drop),
-            () = cut, if is_side => Ok(()),
-            () = self.cut_one.notified(), if is_side => Ok(()),
-            () = cut_mains, if !is_side => Ok(()),
-        }
+        pair.forward_through(|sender, bytes| self.filter(side, sender, bytes));
+        Some(())
     }
 
-    async fn copy(
-        &self,
-        mut from: OwnedReadHalf,
-        mut to: OwnedWriteHalf,
-        side: Option<usize>,
-        direction: fn(Delay) -> u64,
-    ) -> std::io::Result<()> {
+    fn filter(&self, side: Option<usize>, sender: Party, bytes: &mut Vec<u8>) {
         let is_side = side.is_some();
-        let mut buffer = vec![0; 64 << 10];
-        while let len @ 1.. = from.read(&mut buffer).await? {
-            if !is_side && self.hides_repeats.load(SeqCst) {
-                hide_repeats(&mut buffer[..len]);
-            }
-            if side.is_some_and(|number| number < self.swallows_below.load(SeqCst)) {
-                self.swallowed.fetch_add(len, SeqCst);
-                continue;
-            }
-            if side >= Some(self.holds_from.load(SeqCst)) && len > KEEP_ALIVE_LEN && *self.holds.borrow() {
-                self.held.fetch_add(1, SeqCst);
-                _ = self.holds.subscribe().wait_for(|holds| !holds).await;
-                self.held.fetch_sub(1, SeqCst);
-            }
-            let passed = if is_side { &self.on_sides } else { &self.on_main };
-            passed.fetch_add(len, SeqCst);
-
-            let delays = *self.delays.lock().unwrap();
-            let lag = if side.is_some_and(|number| number % 3 == 1) { delays.lag } else { 0 };
-            let millis = lag + direction(if is_side { delays.side } else { delays.main });
-            if millis > 0 {
-                tokio::time::sleep(Duration::from_millis(millis)).await;
-            }
-            to.write_all(&buffer[..len]).await?;
+        if !is_side && self.hides_repeats.load(SeqCst) {
+            hide_repeats(bytes);
         }
-        Ok(())
+        if side.is_some_and(|number| number < self.swallows_below.load(SeqCst)) {
+            self.swallowed.fetch_add(bytes.len(), SeqCst);
+            bytes.clear();
+            return;
+        }
+        let passed = if is_side { &self.on_sides } else { &self.on_main };
+        passed.fetch_add(bytes.len(), SeqCst);
+
+        let delays = *self.delays.lock().unwrap();
+        let lag = if side.is_some_and(|number| number % 3 == 1) { delays.lag } else { 0 };
+        let Delay { up, down } = if is_side { delays.side } else { delays.main };
+        std::thread::sleep(Duration::from_millis(lag + if sender == Party::Client { up } else { down }));
     }
+}
+
+fn localhost(port: u16) -> SocketAddr {
+    ([127, 0, 0, 1], port).into()
 }
 
 /// Clears the field 5 that follows the token of an offer.

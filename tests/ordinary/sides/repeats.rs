@@ -17,7 +17,7 @@ async fn lose_frames(scene: &Scene) {
     let before = scene.proxy.swallowed.load(SeqCst);
     scene.proxy.swallows_below.store(scene.proxy.sides.load(SeqCst), SeqCst);
     until("a frame is lost", || scene.proxy.swallowed.load(SeqCst) > before + 30_000).await;
-    scene.proxy.cut.notify_waiters();
+    scene.proxy.cut_sides();
 }
 
 pub async fn a_call_whose_request_or_response_is_lost_runs_once(over: &'static Over) {
@@ -47,14 +47,14 @@ pub async fn a_loan_that_was_taken_back_is_sent_again_as_it_was(over: &'static O
     let scene = Scene::new(over).await;
     let block = bytes::Bytes::from(content(1, LARGE).to_vec());
     let loan = SendLoan::new(vec![block.clone()]);
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     let call = scene.client.echo(EchoRequest::default()).attachment(&loan).max_attempts(1).into_future();
     scene.until_held(1).await;
 
     loan.take_back().await;
     block.try_into_mut().expect("nobody else has it").fill(0);
-    scene.proxy.cut.notify_waiters();
-    scene.proxy.holds_from.store(usize::MAX, SeqCst);
+    scene.proxy.cut_sides();
+    scene.proxy.hold(false);
     assert!(*call.await.unwrap().attachment() == content(1, LARGE));
 }
 
@@ -75,12 +75,12 @@ pub async fn streams_keep_their_order_while_flows_break_again_and_again(over: &'
             let mut losses = 0;
             while losses < 3 {
                 carries_stream().await;
-                scene.proxy.cut_one.notify_one();
+                scene.proxy.cut_oldest_side();
                 carries_stream().await;
                 // No large frame comes if the cut has hit only now, or if the writer waits for feedback that was swallowed.
                 match timeout(Duration::from_secs(1), lose_frames(&scene)).await {
                     Ok(()) => losses += 1,
-                    Err(_) => scene.proxy.cut.notify_waiters(),
+                    Err(_) => scene.proxy.cut_sides(),
                 }
             }
             is_over.store(true, SeqCst);

@@ -136,8 +136,8 @@ impl Scene {
     ) -> Self {
         let state = Arc::<State>::default();
         let server = serve(over, &state, server);
-        let proxy = Proxy::start(port(&server)).await;
-        let address = format!("{}://localhost:{}", server.address().scheme(), proxy.port);
+        let proxy = Proxy::start(port(&server));
+        let address = format!("{}://localhost:{}", server.address().scheme(), proxy.relay.port());
         let channel = channel(Channel::builder(address).timeout(LONG)).connect().await.unwrap();
         channel.connected().await.unwrap();
         assert_eq!(channel.transports(), [over.transport]);
@@ -167,7 +167,7 @@ impl Scene {
     }
 
     pub async fn until_held(&self, directions: usize) {
-        until("the proxy holds large frames", || self.proxy.held.load(SeqCst) == directions).await;
+        until("the proxy holds large frames", || self.proxy.held() == directions).await;
     }
 }
 

@@ -51,7 +51,7 @@ pub async fn a_client_and_its_side_connection_are_one_peer(over: &'static Over) 
 
 async fn pass_stuck_ones(scene: Scene) {
     scene.open_side().await;
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     let client = || scene.client.clone();
     // More than the queues of the transport take, in both directions.
     let echoes: Vec<_> = (0..5).map(|seed| tokio::spawn(echo(client(), seed, 8 * MIB))).collect();
@@ -63,7 +63,7 @@ async fn pass_stuck_ones(scene: Scene) {
         stream_down(client(), 1).await.unwrap();
     }
     assert!(!echoes.iter().any(|call| call.is_finished()) && !others.iter().any(|call| call.is_finished()));
-    scene.proxy.holds.send_replace(false);
+    scene.proxy.hold(false);
     join_all(echoes).await.into_iter().for_each(|call| drop(call.unwrap().unwrap()));
     join_all(others).await.into_iter().for_each(|call| call.unwrap().unwrap());
 }
@@ -144,14 +144,14 @@ pub async fn a_first_burst_moves_when_the_side_connection_opens(over: &'static O
 
 pub async fn a_cancel_follows_its_large_request(over: &'static Over) {
     let scene = Scene::new(over).await;
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     let calls: Vec<_> =
         (0..8).map(|seed| scene.client.echo(gated()).attachment(content(seed, 8 * MIB)).into_future()).collect();
     scene.until_held(1).await;
     drop(calls);
     // The cancels on the main connection have overtaken their requests.
     echo(scene.client.clone(), 0, 10).await.unwrap();
-    scene.proxy.holds.send_replace(false);
+    scene.proxy.hold(false);
     echo(scene.client.clone(), 0, LARGE).await.unwrap();
     until("no handler is left", || scene.server.stats().running == 0).await;
     let cancelled = scene.server.stats().cancelled;
@@ -161,7 +161,7 @@ pub async fn a_cancel_follows_its_large_request(over: &'static Over) {
 /// The side connection takes no more frames, and the request is still on its way there.
 pub async fn a_cancel_follows_its_request_on_a_side_connection_that_closes(over: &'static Over) {
     let scene = Scene::new(over).await;
-    scene.proxy.holds.send_replace(true);
+    scene.proxy.hold(true);
     let call = scene.client.echo(gated()).attachment(content(0, LARGE)).into_future();
     scene.until_held(1).await;
 
@@ -172,7 +172,7 @@ pub async fn a_cancel_follows_its_request_on_a_side_connection_that_closes(over:
     drop(call);
     echo(scene.client.clone(), 0, 10).await.unwrap();
 
-    scene.proxy.holds.send_replace(false);
+    scene.proxy.hold(false);
     until("the call is cancelled", || scene.server.stats().cancelled == 1).await;
 }
 

@@ -3,14 +3,14 @@
 use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
-use testkit::wait::Wait;
+use testkit::{relay::Relay, wait::Wait};
 use tokio::runtime::Handle;
 use ucrpc::raw::__private::tunnel::{self, TunnelConfig};
 use ucrpc::raw::wire::MessageBuf;
 use ucrpc::transport::{Connection, ConnectionConfig, Frame, ListenConfig};
 use ucrpc::{Channel, Dispatcher, Server};
 
-use super::link::{LongLink, PATIENCE, dispatcher};
+use super::scene::{PATIENCE, dispatcher};
 use crate::case::Over;
 use crate::serving::LONG;
 use crate::sides::scene::{MIB, content};
@@ -25,6 +25,16 @@ const BYTES: usize = 16 * MIB;
 /// With this quota, the windows of two connections can double.
 const QUOTA: usize = 8 * BYTES;
 
+/// Repeats `step` until more than `bytes` have been on their way to the client at once.
+async fn fill(link: &Relay, bytes: usize, mut step: impl AsyncFnMut()) {
+    let filled = tokio::time::timeout(PATIENCE, async {
+        while link.peak_delayed() <= bytes {
+            step().await;
+        }
+    });
+    assert!(filled.await.is_ok(), "only {} bytes were under way", link.peak_delayed());
+}
+
 /// A client that receives numbered frames.
 struct Download {
     client: Connection,
@@ -35,11 +45,11 @@ struct Download {
 }
 
 impl Download {
-    async fn open(on: &Dispatcher, config: ConnectionConfig, len: usize, round_trip: Duration) -> (LongLink, Self) {
+    async fn open(on: &Dispatcher, config: ConnectionConfig, len: usize, round_trip: Duration) -> (Relay, Self) {
         let queue = ConnectionConfig::default().keepalive(None).send_queue_frames(1 << 16).send_queue_bytes(1 << 30);
         let mut listener = on.listen("tcp://127.0.0.1:0", ListenConfig::default().connection(queue)).unwrap();
-        let link = LongLink::to(listener.local_address(), round_trip).await;
-        let client = on.connect(link.address("tcp").as_str(), config.keepalive(None)).await.unwrap();
+        let link = Relay::delaying(listener.local_address(), round_trip);
+        let client = on.connect(link.address(), config.keepalive(None)).await.unwrap();
         (link, Self { client, server: listener.accept().await.unwrap(), len, sent: 0, taken: 0 })
     }
 
@@ -73,7 +83,7 @@ pub async fn growth_of_credit_passes_from_idle_connections_to_a_busy_one(_: &'st
     let (on, mut idle) = (dispatcher(QUOTA), Vec::new());
     for _ in 0..3 {
         let (link, mut download) = Download::open(&on, ConnectionConfig::default(), 1000, ROUND_TRIP / 2).await;
-        link.fill(FRAMES * 1200, async || download.step().await).await;
+        fill(&link, FRAMES * 1200, async || download.step().await).await;
         download.drain().await;
         idle.push(download);
     }
@@ -109,7 +119,7 @@ pub async fn growth_leaves_credit_alone_that_the_receiver_has_set(_: &'static Ov
     for _ in 0..10 * FRAMES {
         download.step().await;
     }
-    assert!(link.peak() < FRAMES * 1100, "{}", link.peak());
+    assert!(link.peak_delayed() < FRAMES * 1100, "{}", link.peak_delayed());
 }
 
 pub async fn growth_of_a_tunnel_passes_from_idle_connections_to_a_busy_one(over: &'static Over) {
@@ -126,15 +136,16 @@ pub async fn growth_of_a_tunnel_passes_from_idle_connections_to_a_busy_one(over:
 
     let (on, mut idle) = (dispatcher(8 * CREDIT), Vec::new());
     for _ in 0..3 {
-        let link = LongLink::to(scene.server.address(), ROUND_TRIP).await;
-        let channel = tunnel::tunnel_channel(Channel::builder(link.address("auto")), config.clone());
+        let link = Relay::delaying(scene.server.address(), ROUND_TRIP);
+        let address = format!("auto://127.0.0.1:{}", link.port());
+        let channel = tunnel::tunnel_channel(Channel::builder(address), config.clone());
         let channel = channel.on(on.clone()).timeout(LONG).connect().await.unwrap();
         let (client, server) = scene.open(&channel).await;
         let ((mut reader, _writer), (_reader, mut writer)) = (client.split(), server.split());
 
         let (sent, mut expected) = tokio::sync::mpsc::unbounded_channel();
         let mut number = 0;
-        let write = link.fill(CREDIT + 2 * MIB, async move || {
+        let write = fill(&link, CREDIT + 2 * MIB, async move || {
             number += 1;
             tunnel::send_message(&mut writer, MessageBuf::copy_from_slice(&content(number, MIB / 4), 0)).await.unwrap();
             sent.send(number).unwrap();

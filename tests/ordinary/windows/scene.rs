@@ -6,14 +6,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
+use testkit::relay::Relay;
 use tokio::sync::{mpsc, oneshot, watch};
-use ucrpc::{CallContext, Channel, ChannelBuilder, Server, ServerBuilder, Status, Streaming};
+use ucrpc::transport::PoolConfig;
+use ucrpc::{
+    CallContext, Channel, ChannelBuilder, Dispatcher, DispatcherConfig, Server, ServerBuilder, Status, Streaming,
+};
 
-use super::link::LongLink;
 use crate::case::echo_server::{Echo, EchoServer};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient};
 use crate::serving::LONG;
 use crate::sides::scene::content;
+
+/// How long a busy machine may take to let a window grow.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// One connection may grow by an eighth of the quota, and all by a quarter.
+pub fn dispatcher(quota: usize) -> Dispatcher {
+    Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(quota as u64))).unwrap()
+}
 
 /// The length of the message with a number.
 pub type Lengths = fn(usize) -> usize;
@@ -104,21 +115,22 @@ impl Echo for Service {
 }
 
 pub struct Scene {
-    pub link: LongLink,
+    pub link: Relay,
     chats: mpsc::UnboundedReceiver<Chat>,
     _server: Server,
 }
 
 impl Scene {
-    pub async fn start(over: &Over, server: ServerBuilder) -> Self {
+    pub fn start(over: &Over, server: ServerBuilder) -> Self {
         let (arrivals, chats) = mpsc::unbounded_channel();
         let server = (over.server)(server).service(EchoServer::new(Service(arrivals)));
         let server = server.listen(over.listen).start().unwrap();
-        Self { link: LongLink::to(server.address(), Duration::from_millis(100)).await, chats, _server: server }
+        Self { link: Relay::delaying(server.address(), Duration::from_millis(100)), chats, _server: server }
     }
 
     pub async fn client(&self, scheme: &str, change: impl FnOnce(ChannelBuilder) -> ChannelBuilder) -> EchoClient {
-        EchoClient::new(change(Channel::builder(self.link.address(scheme))).timeout(LONG).connect().await.unwrap())
+        let address = format!("{scheme}://localhost:{}", self.link.port());
+        EchoClient::new(change(Channel::builder(address)).timeout(LONG).connect().await.unwrap())
     }
 
     /// Returns the upload and the download of a new stream, with idle writers.

@@ -7,8 +7,7 @@ use futures_util::future::join_all;
 use testkit::{certs::Authority, scale::scaled};
 use ucrpc::{Server, Tls};
 
-use super::link::{PATIENCE, dispatcher};
-use super::scene::{Flow, Lengths, Scene};
+use super::scene::{Flow, Lengths, PATIENCE, Scene, dispatcher};
 use crate::case::{EchoRequest, Over, echo_client::EchoClient};
 use crate::sides::scene::MIB;
 
@@ -32,7 +31,7 @@ async fn grow(flow: &mut Flow, lead: usize) {
 /// The default windows of these streams nearly fill the quota.
 pub async fn growth_fails_no_stream_when_all_readers_stop(over: &'static Over) {
     const QUOTA: usize = 17 * MIB;
-    let (mut scene, on) = (Scene::start(over, Server::builder()).await, dispatcher(QUOTA));
+    let (mut scene, on) = (Scene::start(over, Server::builder()), dispatcher(QUOTA));
     let clients = join_all((0..2).map(|_| scene.client("tcp", |channel| channel.on(on.clone())))).await;
     let mut flows = Vec::new();
     for client in clients.iter().cycle().take(8) {
@@ -56,7 +55,7 @@ pub async fn growth_fails_no_stream_when_all_readers_stop(over: &'static Over) {
 
 /// The connection has room for one doubled window.
 pub async fn growth_passes_from_an_idle_stream_to_a_busy_one(over: &'static Over) {
-    let mut scene = Scene::start(over, Server::builder()).await;
+    let mut scene = Scene::start(over, Server::builder());
     let client = scene.client("tcp", |channel| channel.on(dispatcher(8 * WINDOW))).await;
     let (mut first, mut second) = (download(&mut scene, &client).await, download(&mut scene, &client).await);
 
@@ -70,11 +69,11 @@ pub async fn growth_passes_from_an_idle_stream_to_a_busy_one(over: &'static Over
 pub async fn growth_leaves_a_window_alone_that_either_side_has_set(over: &'static Over) {
     let run = async |is_reader: bool| {
         let server = if is_reader { Server::builder() } else { Server::builder().stream_window(WINDOW as u64) };
-        let mut scene = Scene::start(over, server).await;
+        let mut scene = Scene::start(over, server);
         let client = scene.client("tcp", |it| if is_reader { it.stream_window(WINDOW as u64) } else { it }).await;
 
         download(&mut scene, &client).await.read(10 * WINDOW).await;
-        assert!(scene.link.peak() < WINDOW + 2 * MESSAGE, "{}", scene.link.peak());
+        assert!(scene.link.peak_delayed() < WINDOW + 2 * MESSAGE, "{}", scene.link.peak_delayed());
     };
     join_all([false, true].map(run)).await;
 }
@@ -117,7 +116,7 @@ pub async fn growth_keeps_generated_streams_whole(over: &'static Over) {
         let (scheme, has_tls) = (["tcp", "auto"][random.usize(..2)], random.bool());
         println!("{scheme}, TLS: {has_tls}");
         let server = if has_tls { Server::builder().tls(tls.clone()) } else { Server::builder() };
-        let mut scene = Scene::start(over, server).await;
+        let mut scene = Scene::start(over, server);
         let client =
             scene.client(scheme, |it| if has_tls { it.tls(tls.clone()) } else { it }.on(dispatcher(QUOTA))).await;
 

@@ -8,14 +8,17 @@ use std::{
     time::Duration,
 };
 
-use testkit::wait::{holds, until};
+use testkit::{
+    relay::Relay,
+    wait::{holds, until},
+};
 use tokio::{task::JoinSet, time::timeout};
 use ucrpc::{
     CallContext, Channel, Dispatcher, DispatcherConfig, RetryOn, RetryPolicy, Server, Status,
     transport::{__private::start_endpoint_numbers_at, ListenConfig},
 };
 
-use super::{node::limit_locked_memory, plan::Side, proxy::Proxy};
+use super::{close_sockets, hold_closes, node::limit_locked_memory, plan::Side};
 use crate::{
     cable::Cable,
     counts::Counts,
@@ -77,13 +80,13 @@ pub async fn own_dispatcher() {
     const BLOCKS: usize = 8;
     let both = dispatcher();
     let (server, wrong) = serve(&both);
-    let mut proxy = Proxy::start(&server.address().to_string());
-    let client = connect(&proxy.address, &both).await;
+    let relay = Relay::transparent(server.address());
+    let client = connect(relay.address(), &both).await;
     let region = store::registered_region(BLOCKS * BLOCK).await;
 
     let reads = count("reads");
     Cable::LateReads.set_here();
-    proxy.lag();
+    hold_closes(&relay);
     let mut calls = JoinSet::new();
     for _ in 0..BLOCKS {
         let mut block = region.alloc(BLOCK).await.expect("it fits");
@@ -91,7 +94,7 @@ pub async fn own_dispatcher() {
         calls.spawn(client.echo(EchoRequest::default()).attachment(block.freeze()).into_future());
     }
     until("a read is posted", || count("reads") > reads).await;
-    proxy.cut(Side::Client);
+    close_sockets(&relay, Side::Client);
     calls.join_all().await;
 
     // The memory may also stay until the reads have ended.
@@ -99,7 +102,7 @@ pub async fn own_dispatcher() {
     let _reused = reused.map(|whole| whole.map(|mut whole| (whole.fill(REUSED), whole)));
     Cable::Working.set_here();
     until("the reads end", || both.stats().ucx_inflight == 0).await;
-    proxy.cut(Side::Server);
+    close_sockets(&relay, Side::Server);
     until("both ends have closed", || both.stats().connections == 0).await;
     assert_eq!(wrong.load(Relaxed), 0, "handlers have seen wrong bytes");
 }

@@ -3,16 +3,16 @@
 use std::{
     io::{Read, Write},
     net::{Shutdown, SocketAddr},
-    sync::{Condvar, Mutex},
+    sync::{Arc, Condvar, Mutex},
     thread,
     time::Duration,
 };
 
-use socket2::{Socket, TcpKeepalive, Type};
+use socket2::{SockAddr, Socket, TcpKeepalive, Type};
 
 use super::{Link, lose_packets};
 
-/// A read below this length passes a hold, because it may be only a heartbeat.
+/// A read below this length passes [`Pair::hold_data`], because it may be only a heartbeat.
 const HELD_FROM: usize = 1000;
 
 /// One end of a connection.
@@ -22,7 +22,13 @@ pub enum Party {
     Server,
 }
 
-/// The two TCP sockets of one relayed connection.
+impl Party {
+    fn other(self) -> Self {
+        if self == Self::Client { Self::Server } else { Self::Client }
+    }
+}
+
+/// The two TCP sockets of one relayed connection. Each direction ends by itself.
 pub struct Pair {
     link: Link,
     server: Socket,
@@ -32,17 +38,39 @@ pub struct Pair {
 
 #[derive(Default)]
 struct State {
-    holds_data: bool,
-    holds_close: bool,
+    /// Reads of at least this length wait.
+    held_from: Option<usize>,
+    /// How many directions wait with such a read.
+    held: usize,
     has_held_data: bool,
+    holds_close: bool,
+    is_cut: bool,
+}
+
+impl State {
+    fn holds(&self, len: usize) -> bool {
+        !self.is_cut && self.held_from.is_some_and(|shortest| len >= shortest)
+    }
 }
 
 impl Link {
-    /// Connects to the server. Returns `None` if that is down.
-    pub fn into_pair(self) -> Option<Pair> {
-        let server = Socket::new(self.relay.server.domain(), Type::STREAM, None).unwrap();
-        server.connect(&self.relay.server).ok()?;
-        Some(Pair { link: self, server, state: Mutex::default(), changed: Condvar::new() })
+    /// Connects to the relay's server. Returns `None` if that is down.
+    pub fn into_pair(self) -> Option<Arc<Pair>> {
+        let server = self.relay.server.clone();
+        self.into_pair_with(server)
+    }
+
+    /// Connects to the server at `address`, as a load balancer would. Returns `None` if that is down.
+    pub fn into_pair_with(self, address: impl Into<SockAddr>) -> Option<Arc<Pair>> {
+        let address = address.into();
+        let server = Socket::new(address.domain(), Type::STREAM, None).ok()?;
+        server.connect(&address).ok()?;
+        _ = server.set_tcp_nodelay(true);
+        _ = self.client.set_tcp_nodelay(true);
+
+        let pair = Arc::new(Pair { link: self, server, state: Mutex::default(), changed: Condvar::new() });
+        pair.link.relay.pairs.lock().unwrap().push(Arc::downgrade(&pair));
+        Some(pair)
     }
 }
 
@@ -59,18 +87,35 @@ impl Pair {
 
     /// Copies in both directions until they end. Each read of up to 64 KiB first waits as long as `delay` says for its sender.
     pub fn forward(&self, delay: impl Fn(Party) -> Duration + Sync) {
+        self.forward_through(|sender, _| thread::sleep(delay(sender)));
+    }
+
+    /// Copies in both directions until they end. `filter` first gets the sender and the bytes of each read of up to 64 KiB. It may
+    /// change them, clear them to lose them, or block.
+    pub fn forward_through(&self, filter: impl Fn(Party, &mut Vec<u8>) + Sync) {
         thread::scope(|scope| {
-            scope.spawn(|| self.copy(&self.server, &self.link.client, || delay(Party::Server)));
-            self.copy(&self.link.client, &self.server, || delay(Party::Client));
+            scope.spawn(|| self.copy(Party::Server, |bytes| filter(Party::Server, bytes)));
+            self.copy(Party::Client, |bytes| filter(Party::Client, bytes));
         });
     }
 
     /// While `holds` is true, a direction stops at its first read that is longer than a heartbeat.
     pub fn hold_data(&self, holds: bool) {
-        self.change(|state| state.holds_data = holds);
+        self.hold_reads(holds.then_some(HELD_FROM));
     }
 
-    /// Returns true if [`Self::hold_data`] has stopped a direction.
+    /// Stops each direction at its first read of at least `shortest` bytes. `None` lets both go on.
+    pub fn hold_reads(&self, shortest: Option<usize>) {
+        self.change(|state| state.held_from = shortest);
+    }
+
+    /// How many directions a hold is stopping now.
+    pub fn held(&self) -> usize {
+        let state = self.state.lock().unwrap();
+        if state.is_cut { 0 } else { state.held }
+    }
+
+    /// Returns true if a hold has ever stopped a direction.
     pub fn has_held_data(&self) -> bool {
         self.state.lock().unwrap().has_held_data
     }
@@ -80,12 +125,28 @@ impl Pair {
         self.change(|state| state.holds_close = holds);
     }
 
+    /// Closes the socket of one party. The other party then sees its own close.
+    pub fn close(&self, party: Party) {
+        _ = self.socket(party).shutdown(Shutdown::Both);
+    }
+
+    /// Closes both sockets, and loses the bytes that wait in the relay.
+    pub fn cut(&self) {
+        self.change(|state| state.is_cut = true);
+        self.close(Party::Client);
+        self.close(Party::Server);
+    }
+
+    /// Returns true after [`Self::cut`].
+    pub fn is_cut(&self) -> bool {
+        self.state.lock().unwrap().is_cut
+    }
+
     /// Resets the socket of one party. The other party then sees its own close.
     pub fn reset(&self, party: Party) {
-        let socket = if party == Party::Client { &self.link.client } else { &self.server };
         // Some kernels do not disconnect a socket on which a thread waits.
-        if rustix::net::connect_unspec(socket).is_err() {
-            _ = socket.shutdown(Shutdown::Both);
+        if rustix::net::connect_unspec(self.socket(party)).is_err() {
+            self.close(party);
         }
     }
 
@@ -110,27 +171,48 @@ impl Pair {
         self.changed.notify_all();
     }
 
-    fn wait_while(&self, condition: impl FnMut(&mut State) -> bool) {
-        drop(self.changed.wait_while(self.state.lock().unwrap(), condition));
+    fn socket(&self, party: Party) -> &Socket {
+        if party == Party::Client { &self.link.client } else { &self.server }
     }
 
-    fn copy(&self, mut from: &Socket, mut to: &Socket, delay: impl Fn() -> Duration) {
-        _ = to.set_tcp_nodelay(true);
+    /// Passes on what `sender` sends, and then its end.
+    pub(super) fn copy(&self, sender: Party, filter: impl Fn(&mut Vec<u8>)) {
+        self.read_all(sender, |bytes| {
+            let mut bytes = bytes.to_vec();
+            filter(&mut bytes);
+            self.write(sender.other(), &bytes);
+        });
+        self.end(sender.other());
+    }
 
+    /// Gives each read to `take` as soon as no hold stops it. Returns when `sender` has ended, or the connection is cut.
+    pub(super) fn read_all(&self, sender: Party, mut take: impl FnMut(&[u8])) {
         let mut buffer = vec![0; 64 << 10];
-        while let Ok(len @ 1..) = from.read(&mut buffer) {
-            if len >= HELD_FROM {
-                self.wait_while(|state| {
-                    state.has_held_data |= state.holds_data;
-                    state.holds_data
-                });
+        while let Ok(len @ 1..) = self.socket(sender).read(&mut buffer) {
+            let mut state = self.state.lock().unwrap();
+            if state.holds(len) {
+                state.has_held_data = true;
+                state.held += 1;
+                state = self.changed.wait_while(state, |state| state.holds(len)).unwrap();
+                state.held -= 1;
             }
-            thread::sleep(delay());
-            // If this fails, the other direction passes the end on, behind what it has read.
-            _ = to.write_all(&buffer[..len]);
-        }
+            if state.is_cut {
+                return;
+            }
 
-        self.wait_while(|state| state.holds_close);
-        _ = to.shutdown(Shutdown::Write);
+            drop(state);
+            take(&buffer[..len]);
+        }
+    }
+
+    pub(super) fn write(&self, receiver: Party, bytes: &[u8]) {
+        // If this fails, the other direction passes the end on, behind what it has read.
+        _ = self.socket(receiver).write_all(bytes);
+    }
+
+    /// Tells `receiver` that no more bytes come, as soon as [`Self::hold_close`] allows it.
+    pub(super) fn end(&self, receiver: Party) {
+        drop(self.changed.wait_while(self.state.lock().unwrap(), |state| state.holds_close && !state.is_cut));
+        _ = self.socket(receiver).shutdown(Shutdown::Write);
     }
 }
