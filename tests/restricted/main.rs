@@ -39,7 +39,7 @@ const CASES: &[Case] = &[
     case!(refusals::the_fallback_names_the_kernel_that_it_needs, [Linux3, Linux4]),
     case!(refusals::a_shared_buffer_is_sent_without_shared_memory, [Linux3, Linux4, Strict]),
     case!(retries::a_call_whose_server_dies_runs_once, [Host, Gvisor, Linux3]),
-    case!(retries::a_call_fails_if_its_server_ends_before_it_accepts, [Host]),
+    case!(retries::a_call_fails_if_its_server_ends_during_the_handshake, [Host, Gvisor]),
     case!(retries::dying_server, []),
 ];
 

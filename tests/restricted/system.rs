@@ -1,6 +1,7 @@
 //! Makes this process see another system.
 
 use std::{
+    cell::Cell,
     ffi::{c_int, c_long, c_void},
     net::TcpStream,
     ops::Range,
@@ -15,7 +16,7 @@ use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 pub enum System {
     /// The kernel that runs the test, as it is.
     Host,
-    /// `TCP_INFO` has its full length, but most of it is 0.
+    /// `TCP_INFO` has its full length, but most of it is 0. `recvmsg` reports a reset each time, where Linux does so once.
     Gvisor,
     /// Linux 3.10, which has no memfd, and whose `TCP_INFO` counts no bytes.
     Linux3,
@@ -124,4 +125,26 @@ unsafe extern "C" fn getsockopt(fd: c_int, level: c_int, name: c_int, value: *mu
         unsafe { *len = system.reduce_tcp_info(std::slice::from_raw_parts_mut(value.cast(), *len as usize)) as u32 };
     }
     result as c_int
+}
+
+/// Replaces the C library's function.
+///
+/// # Safety
+/// As for that function.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn recvmsg(fd: c_int, message: *mut libc::msghdr, flags: c_int) -> isize {
+    // The socket whose reset this thread's last call has reported.
+    thread_local!(static RESET: Cell<Option<c_int>> = const { Cell::new(None) });
+
+    // SAFETY: the arguments are the caller's.
+    let mut result = unsafe { libc::syscall(libc::SYS_recvmsg, fd, message, flags) };
+    if result == 0 && RESET.get() == Some(fd) && IMITATED.get() == Some(&System::Gvisor) {
+        // SAFETY: this is the address of this thread's `errno`.
+        unsafe { *libc::__errno_location() = libc::ECONNRESET };
+        result = -1;
+    }
+
+    let is_reset = result < 0 && std::io::Error::last_os_error().raw_os_error() == Some(libc::ECONNRESET);
+    RESET.set(is_reset.then_some(fd));
+    result as isize
 }

@@ -176,6 +176,8 @@ fn a_call_whose_time_has_run_out_gets_no_handler(bed: &Bed) {
 }
 
 /// A device of the tests counts the sends of both sides. Elsewhere the server counts its own, which are half of them.
+///
+/// Each round is a single burst. `tests/virtual_time/batches.rs` has callers in a loop, whose batches depend on the clock.
 fn small_calls_share_sends(bed: &Bed) {
     const IN_FLIGHT: u64 = 32;
     const ROUNDS: usize = 41;

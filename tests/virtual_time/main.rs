@@ -6,6 +6,7 @@
 //! What needs other threads is not simulated: borrowed loops, the worker pool, side connections, TLS and UCX.
 
 mod age;
+mod batches;
 mod clock;
 mod cluster;
 mod faults;
@@ -67,6 +68,7 @@ const CASES: &[Case] = &[
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
     case!(timing::a_shutdown_waits_briefly_for_a_paused_client_which_loses_no_call, DIRECT, 2),
+    case!(batches::callers_in_a_loop_keep_sharing_sends, &[Network::Unix], 3),
     case!(cluster::the_first_burst_waits_briefly_for_more_servers_than_the_first, WITH_HANDSHAKE, 2),
     case!(cluster::the_faster_channel_of_a_group_gets_the_calls, DIRECT, 2),
     case!(cluster::keys_stay_with_their_servers_in_a_list_that_exceeds_the_descriptors, DIRECT, 1),

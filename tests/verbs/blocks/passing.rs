@@ -11,28 +11,35 @@ use super::{
     BLOCK, KIB, NEVER, ask, connect, dial, dispatcher, request,
     server::{CONTENT, in_new_region},
 };
-use crate::{child::Peer, store::echo_client::EchoClient};
+use crate::{cable::Cable, child::Peer, store::echo_client::EchoClient};
 
-/// Starts so many puts of an `attachment`, or gets if that is empty, and then a small call. Returns how many of them end before it.
-async fn blocks_before_a_small_call(client: &EchoClient, attachment: &Bytes, blocks: usize, attempts: usize) -> usize {
+/// The most blocks that may end before a later small call: those of a connection's 48 sends, and one that waits for a send.
+const MOST_AHEAD: usize = 49;
+
+/// Starts `blocks` puts of an `attachment`, or gets if that is empty, and then a small call. Returns how many blocks end before it.
+async fn blocks_before_a_small_call(client: &EchoClient, attachment: &Bytes, blocks: usize) -> usize {
     let command = if attachment.is_empty() { "get" } else { "ignore" };
+    let ended = Cell::new(0);
+    let call = async |number| {
+        if number == blocks {
+            client.echo(request("ignore", &BLOCK)).await.expect("a small call");
+            return ended.get();
+        }
+        client.echo(request(command, &BLOCK)).attachment(attachment.clone()).await.expect("a block");
+        ended.set(ended.get() + 1);
+        0
+    };
+    let results: Vec<usize> = (0..=blocks).map(call).collect::<FuturesUnordered<_>>().collect().await;
+    results.iter().sum()
+}
+
+async fn median(attempts: usize, mut attempt: impl AsyncFnMut() -> usize) -> usize {
     let mut counts = Vec::new();
     for _ in 0..attempts {
-        let ended = Cell::new(0);
-        let call = async |number| {
-            if number == blocks {
-                client.echo(request("ignore", &BLOCK)).await.expect("a small call");
-                return ended.get();
-            }
-            client.echo(request(command, &BLOCK)).attachment(attachment.clone()).await.expect("a block");
-            ended.set(ended.get() + 1);
-            0
-        };
-        let results: Vec<usize> = (0..=blocks).map(call).collect::<FuturesUnordered<_>>().collect().await;
-        counts.push(results.iter().sum());
+        counts.push(attempt().await);
     }
 
-    println!("{command}: {counts:?}");
+    println!("{counts:?}");
     counts.sort_unstable();
     counts[attempts / 2]
 }
@@ -43,7 +50,8 @@ pub async fn pass_one_block() {
         let client = dial(Channel::builder(server.read_address())).await;
         let block = in_new_region(&CONTENT[BLOCK]).await;
         for attachment in [&Bytes::new(), &block] {
-            assert_eq!(blocks_before_a_small_call(&client, attachment, 1, attempts).await, expected);
+            let attempt = async || blocks_before_a_small_call(&client, attachment, 1).await;
+            assert_eq!(median(attempts, attempt).await, expected);
         }
 
         let cancelled = client.echo(request("stay", &BLOCK)).timeout(NEVER).attachment(block.clone());
@@ -53,8 +61,7 @@ pub async fn pass_one_block() {
     }
 }
 
-/// Without pacing, the small call would wait for all blocks but the last 48. The bound allows for the blocks that end while a slow
-/// server still reads the requests.
+/// Without pacing, the small call would wait for all blocks but the last 48.
 pub async fn pass_a_queue() {
     pass_a_queue_with(&[], |channel| channel).await;
     pass_a_queue_with(&[("OWN_DISPATCHER", "1")], |channel| channel.on(dispatcher())).await;
@@ -67,9 +74,33 @@ async fn pass_a_queue_with(environment: &[(&str, &str)], set_up: fn(ChannelBuild
     client.echo(request("renew", &BLOCK)).await.expect("a call");
 
     for attachment in [Bytes::new(), in_new_region(&CONTENT[BLOCK]).await] {
-        assert!(blocks_before_a_small_call(&client, &attachment, 600, 5).await < 500);
+        let count = median(3, async || blocks_before_it_in_a_full_queue(&mut server, &client, &attachment).await).await;
+        assert!(
+            count <= MOST_AHEAD,
+            "a small call has waited for {count} blocks; puts have {} bytes",
+            attachment.len()
+        );
     }
     assert_eq!(ask(&mut server, "side connections"), 0);
+}
+
+/// No block moves until all of them and the small call are queued, so the count does not depend on how quickly the queue fills.
+/// Puts wait for the paused server. The responses of gets wait for this process's card, which delays its reads.
+async fn blocks_before_it_in_a_full_queue(server: &mut Peer, client: &EchoClient, attachment: &Bytes) -> usize {
+    const BLOCKS: usize = 600;
+
+    let gets = ask(server, "gets") + if attachment.is_empty() { BLOCKS } else { 0 };
+    server.pause();
+    Cable::LateReads.set_here();
+
+    let release = async {
+        // No event says that the requests have left. One that leaves after a delayed read is stuck behind it, and spoils this attempt.
+        sleep(Duration::from_millis(200)).await;
+        server.resume();
+        _ = timeout(Duration::from_secs(1), until("the gets are answered", || ask(server, "gets") == gets)).await;
+        Cable::Working.set_here();
+    };
+    tokio::join!(biased; blocks_before_a_small_call(client, attachment, BLOCKS), release).0
 }
 
 /// The blocks that wait for a paused server must neither get ahead of a later small call, nor open a side connection.
@@ -100,7 +131,7 @@ pub async fn pass_a_queue_after_a_pause() {
         }
 
         counts.sort_unstable();
-        assert!(counts[1] <= 49, "so many blocks of {len} bytes have run before a small call: {counts:?}");
+        assert!(counts[1] <= MOST_AHEAD, "so many blocks of {len} bytes have run before a small call: {counts:?}");
     }
     assert_eq!(ask(&mut server, "side connections"), 0);
 }

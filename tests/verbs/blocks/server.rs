@@ -44,6 +44,7 @@ pub async fn fill(region: &MemoryRegion, bytes: &[u8]) -> Bytes {
 struct State {
     wrong_blocks: AtomicUsize,
     counted: AtomicUsize,
+    gets: AtomicUsize,
     /// Each handler that waits for its cancellation has a clone.
     staying: Arc<()>,
     content: Mutex<Option<Bytes>>,
@@ -66,8 +67,11 @@ impl Echo for Blocks {
                 self.0.wrong_blocks.fetch_add((block != CONTENT[range]).into(), Relaxed);
                 context.set_attachment(block);
             }
-            "get" => context
-                .set_attachment(self.0.content.lock().expect("no panic").as_ref().unwrap_or(&CONTENT).slice(range)),
+            "get" => {
+                let block = self.0.content.lock().expect("no panic").as_ref().unwrap_or(&CONTENT).slice(range);
+                context.set_attachment(block);
+                self.0.gets.fetch_add(1, Relaxed);
+            }
             "renew" => {
                 self.0.content.lock().expect("no panic").take();
                 let content = in_new_region(&CONTENT).await;
@@ -105,6 +109,7 @@ pub async fn serve() {
         match name.trim() {
             "wrong blocks" => println!("{}", blocks.0.wrong_blocks.load(Relaxed)),
             "counted" => println!("{}", blocks.0.counted.load(Relaxed)),
+            "gets" => println!("{}", blocks.0.gets.load(Relaxed)),
             "staying" => println!("{}", Arc::strong_count(&blocks.0.staying) - 1),
             "side connections" => println!("{}", server.stats().side_connections),
             "connections" => println!("{}", server.monitor().connections().len()),
