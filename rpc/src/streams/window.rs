@@ -36,6 +36,7 @@ impl StreamCore {
                 let Some(writer) = &mut state.windows.writer else { return };
                 let confirmation = writer.on_resize(scale);
                 let window = writer.window();
+                log!(trace, stream = state.wire.id(), window, "a stream's window changes its size");
                 state.wire.set_window(window);
                 self.tell_note(&mut state, confirmation);
                 wake(state);

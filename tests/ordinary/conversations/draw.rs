@@ -89,7 +89,7 @@ enum Habit {
     Desertion(Duration),
     /// Streams move to the side connection, pause, and return with small messages.
     Return,
-    /// Streams begin with so many short messages that they are packed, and have more behind their others.
+    /// Streams begin with so many short messages that they are packed, and have more around each of their others.
     Flood(usize),
 }
 
@@ -114,8 +114,8 @@ impl Habit {
             }
             Self::Flood(longest) if conversation.kind != Kind::Call => {
                 let short = |count| (0..count).map(|number| number * 37 % longest);
-                conversation.messages.splice(..0, short(150));
-                conversation.messages.extend(short(30));
+                let others = conversation.messages.iter().flat_map(|len| short(10).chain([*len]));
+                conversation.messages = short(150).chain(others).chain(short(30)).collect();
             }
             Self::Deadline(_) | Self::Return | Self::Flood(_) => {}
         }

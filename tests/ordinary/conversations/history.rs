@@ -76,8 +76,9 @@ impl History {
             require(!call.has_wrong_bytes, "1, a call has arrived with wrong bytes");
             require(call.success().is_none() || runs > 0, "1, a call has succeeded without its handler");
 
-            require(runs <= call.allowed_runs(scene.settings.retry), "2, a handler has run too often");
-            require(runs <= 1 || may_fail, "2, a handler has run again although nothing has failed");
+            let hedges = usize::from(scene.settings.hedge.is_some() && call.is_repeatable);
+            require(runs <= call.allowed_runs(scene.settings.retry) + hedges, "2, a handler has run too often");
+            require(runs <= 1 + hedges || may_fail, "2, a handler has run again although nothing has failed");
             if let Some(Err(status)) = &call.end {
                 require(runs == 0 || !status.did_not_run(), "2, an error denies that the handler has run");
                 require(
@@ -88,7 +89,7 @@ impl History {
         }
 
         self.check_log(may_fail, has_stopped);
-        if !has_sides(scene.over) {
+        if !has_sides(scene.over) && scene.settings.connections() == 1 {
             self.check_order(harm, may_fail && has_dialled);
         }
     }
@@ -107,7 +108,7 @@ impl History {
         }
     }
 
-    /// Guarantee 3, which holds for ordered servers.
+    /// Guarantee 3, which holds for ordered servers and channels with one connection.
     fn check_order(&self, harm: Harm, has_reconnected: bool) {
         // A call that has failed or was retried may have been on a connection that has ended.
         let keeps_order = |number: &usize| harm == Harm::None || self.calls[*number].has_succeeded_at_once();

@@ -13,6 +13,9 @@ use super::plan::{Conversation, Disturbance, Kind, Leader, Limit, Settings, Trou
 use super::play::{Seen, contents};
 use crate::sides::life::is_connection_error;
 
+/// `docs/limits.md` has this bound for the window of a stream that neither end has configured.
+const LARGEST_DEFAULT_WINDOW: u64 = 64 << 20;
+
 /// Returns true if an error says that a connection has ended, or could not be opened.
 pub fn is_lost(status: &Status) -> bool {
     is_connection_error(status.code()) || [Code::ECONNREFUSED, Code::ETIMEDOUT].contains(&status.code())
@@ -80,7 +83,10 @@ impl Model<'_> {
         let sent = contents(if role == plan.leader { &plan.answers } else { &plan.messages });
         assert!(sent.starts_with(&seen.messages), "the {role:?} has wrong messages in {plan:?}");
         let windows = if role == Leader::Client { self.settings.client_windows } else { self.settings.server_windows };
-        assert!((seen.ahead as u64) < windows.of_streams().window, "the {role:?} was {} bytes ahead", seen.ahead);
+        let Settings { has_default_windows, .. } = self.settings;
+        let window =
+            if has_default_windows { LARGEST_DEFAULT_WINDOW } else { self.settings.of_streams(windows).window };
+        assert!((seen.ahead as u64) < window, "the {role:?} was {} bytes ahead", seen.ahead);
         if let Some(Err(status)) = &seen.end {
             assert!(
                 self.has_cause(role, status),

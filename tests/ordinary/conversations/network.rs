@@ -16,8 +16,8 @@ pub struct Network {
 #[derive(Default)]
 struct State {
     pairs: Vec<Weak<Pair>>,
-    /// The number of the main connection. Later ones count as side connections.
-    main: usize,
+    /// The numbers of the channel's main connections, in ascending order. The others after the first count as side connections.
+    mains: Vec<usize>,
     delays: Delays,
     /// What each new connection suffers at once.
     holds_closes: bool,
@@ -29,16 +29,20 @@ impl State {
         self.pairs.iter().filter_map(Weak::upgrade).collect()
     }
 
+    fn is_side(&self, number: usize) -> bool {
+        number > self.mains[0] && !self.mains.contains(&number)
+    }
+
     fn delay(&self, number: usize, sender: Party) -> Duration {
         let Delays { main, side, lag } = self.delays;
-        let (delay, lag) = if number > self.main { (side, if number % 3 == 1 { lag } else { 0 }) } else { (main, 0) };
+        let (delay, lag) = if self.is_side(number) { (side, if number % 3 == 1 { lag } else { 0 }) } else { (main, 0) };
         Duration::from_millis(lag + if sender == Party::Client { delay.up } else { delay.down })
     }
 }
 
 impl Network {
     pub fn start(port: u16) -> Self {
-        let state = Arc::<Mutex<State>>::default();
+        let state = Arc::new(Mutex::new(State { mains: vec![0], ..State::default() }));
         let shared = state.clone();
         let relay = Relay::start(format!("127.0.0.1:{port}"), move |link| {
             let Some(pair) = link.into_pair() else { return };
@@ -59,19 +63,24 @@ impl Network {
         self.relay.address().rsplit(':').next().unwrap().parse().unwrap()
     }
 
-    /// Notes which connection the channel uses now. One over shared memory has left the relay.
-    pub fn find_main(&self, channel: &Channel) {
-        let local = channel.connection_infos().pop().and_then(|info| info.local);
+    /// Notes which connections the channel uses now. One over shared memory has left the relay.
+    pub fn find_mains(&self, channel: &Channel) {
+        let locals = Vec::from_iter(channel.connection_infos().iter().filter_map(|info| info.local));
         let mut state = self.state.lock().unwrap();
-        let main = state.pairs().into_iter().find(|pair| local.is_some() && pair.client_address() == local);
-        state.main = main.map_or(0, |pair| pair.number());
+        let mut mains = state.pairs();
+        mains.retain(|pair| pair.client_address().is_some_and(|address| locals.contains(&address)));
+        if !mains.is_empty() {
+            state.mains = mains.iter().map(|pair| pair.number()).collect();
+            state.mains.sort_unstable();
+        }
     }
 
-    /// The open main connection, or else the open side connections.
+    /// The open main connections, or else the open side connections.
     pub fn pairs(&self, are_sides: bool) -> Vec<Arc<Pair>> {
         let state = self.state.lock().unwrap();
         let mut pairs = state.pairs();
-        pairs.retain(|pair| if are_sides { pair.number() > state.main } else { pair.number() == state.main });
+        pairs
+            .retain(|pair| if are_sides { state.is_side(pair.number()) } else { state.mains.contains(&pair.number()) });
         pairs
     }
 

@@ -1,11 +1,18 @@
 //! Notes which accelerators were at work in a round with a fault. That only judges the generator: the models do not see it.
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 
+use bytes::Bytes;
 use testkit::backends::on_card;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use ucrpc::raw::wire::FRAME_HEADER_LEN;
 
 use super::history::History;
 use super::plan::{Act, FaultKind, Round};
+use super::play::Seen;
 use super::scene::PlannedPair;
 use crate::case::TCP;
 
@@ -23,16 +30,57 @@ const READS: &str = "RDMA reads";
 const PASSING: &str = "passing";
 const RAILS: &str = "second rail";
 const LEAVING: &str = "leaving RDMA";
+const HEDGING: &str = "hedging";
+const STREAM_WINDOW: &str = "grown stream window";
+const CREDIT: &str = "grown connection window";
+
+/// The modules that log when a window changes its size. The first change is a growth, because a window begins at its smallest.
+const WINDOW_LOGS: [(&str, &str); 2] =
+    [("ucrpc_rpc::streams::window", STREAM_WINDOW), ("ucrpc_transport::link::tcp::window", CREDIT)];
+
+/// The kinds of window that have grown in this process.
+static GROWN: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
 
 /// Those that a whole run must reach.
 pub fn required() -> &'static [&'static str] {
-    if on_card() { &[SIDE, MOVE, READS, PASSING, RAILS, LEAVING] } else { &[SIDE, FLOWS, MOVE, PACKS] }
+    if on_card() {
+        &[SIDE, MOVE, READS, PASSING, RAILS, LEAVING, HEDGING]
+    } else {
+        &[SIDE, FLOWS, MOVE, PACKS, HEDGING, STREAM_WINDOW, CREDIT]
+    }
+}
+
+struct WindowWatch;
+
+impl<S: Subscriber> Layer<S> for WindowWatch {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let logs = WINDOW_LOGS.iter().filter(|(target, _)| *target == event.metadata().target());
+        GROWN.lock().unwrap().extend(logs.map(|(_, name)| name));
+    }
+}
+
+/// Installs the process's subscriber, which follows the sizes of windows. No counter shows them.
+pub fn watch_windows() {
+    let targets = Targets::from_iter(WINDOW_LOGS.map(|(target, _)| (target, Level::TRACE)));
+    tracing::subscriber::set_global_default(tracing_subscriber::registry().with(targets).with(WindowWatch)).unwrap();
+}
+
+/// Call this when a fault begins, because a window that grows afterwards has not met it.
+pub fn report_grown_windows() {
+    GROWN.lock().unwrap().iter().for_each(|name| println!("{REACHED}{name}"));
+}
+
+/// Returns true if two messages have arrived in one frame. They are then slices of one buffer, with no room for a header between them.
+fn share_a_frame(first: &Bytes, second: &Bytes) -> bool {
+    let gap = second.as_ptr().addr().wrapping_sub(first.as_ptr_range().end.addr());
+    !first.is_empty() && !second.is_empty() && gap < FRAME_HEADER_LEN / 2
 }
 
 /// The state at the start of a round.
 pub struct Start {
     sides: u64,
     reads: u64,
+    hedges: u64,
     has_two_rails: bool,
 }
 
@@ -45,17 +93,24 @@ impl Start {
     pub fn of(scene: &PlannedPair) -> Self {
         let path = scene.client.caller().connection_infos().pop().map(|info| info.transport.to_string());
         let has_two_rails = path.is_some_and(|path| path.contains("sim0") && path.contains("sim1"));
-        Self { sides: scene.server.stats().side_connections, reads: card_reads(), has_two_rails }
+        let (sides, hedges) = (scene.server.stats().side_connections, scene.client.caller().stats().hedges);
+        Self { sides, reads: card_reads(), hedges, has_two_rails }
     }
 
-    pub fn report(self, scene: &PlannedPair, round: &Round, history: &History) {
+    /// Prints what the round has reached. `seen` is what the parties of its conversations have read.
+    pub fn report<'a>(
+        self,
+        scene: &PlannedPair,
+        round: &Round,
+        history: &History,
+        seen: impl Iterator<Item = &'a Seen>,
+    ) {
         let successes = || history.calls.iter().filter_map(|call| call.success());
         let mut transports: BTreeSet<_> = successes().map(|stats| stats.transport).collect();
         transports.extend(scene.client.caller().transports());
         let has_repeated_over_tcp = successes().any(|stats| stats.retries > 0 && stats.transport == TCP.transport);
         let has_cable = round.fault.is_some_and(|fault| fault.kind == FaultKind::Cable { gives_up: false });
-        // Packs have no counter, so this assumes that more than 100 messages in a long queue produce some.
-        let has_flood = round.conversations.iter().any(|(plan, _)| plan.messages.len() > 100);
+        let has_packs = seen.flat_map(|seen| seen.messages.windows(2)).any(|pair| share_a_frame(&pair[0], &pair[1]));
         let is_block = |number: usize| matches!(history.calls[number].act, Act::Put(_, BLOCK..));
         let passes = |pair: &[usize]| pair[0] > pair[1] && !is_block(pair[0]) && is_block(pair[1]);
         let starts = history.starts.iter().copied().filter(|number| history.calls[*number].has_succeeded_at_once());
@@ -65,11 +120,12 @@ impl Start {
             (SIDE, self.sides == 1),
             (FLOWS, self.sides > 1),
             (MOVE, scene.settings.is_cold && transports.len() > 1),
-            (PACKS, has_flood && scene.settings.has_long_queues),
+            (PACKS, has_packs),
             (READS, card_reads() > self.reads),
-            (PASSING, on_card() && has_passed),
+            (PASSING, on_card() && scene.settings.connections() == 1 && has_passed),
             (RAILS, self.has_two_rails),
             (LEAVING, has_cable && has_repeated_over_tcp),
+            (HEDGING, scene.client.caller().stats().hedges > self.hedges),
         ];
         all.iter().filter(|(_, is_reached)| *is_reached).for_each(|(name, _)| println!("{REACHED}{name}"));
     }

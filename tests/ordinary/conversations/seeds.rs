@@ -16,7 +16,7 @@ use testkit::scale::scaled;
 use super::draw::faults::{Trial, rotation, trial};
 use super::generated::{own_tls, variable};
 use super::plan::{FaultKind, Kind, Settings, Socket};
-use super::reach::{REACHED, required};
+use super::reach::{REACHED, required, watch_windows};
 use crate::case::Over;
 
 /// Sessions wait for most of their time.
@@ -60,7 +60,7 @@ impl Trial {
         if let Some(fault) = round.fault {
             names.push(match fault.kind {
                 FaultKind::Reset(Socket::Main, _) => "reset of main",
-                FaultKind::Reset(Socket::Side(_), _) => "reset of side",
+                FaultKind::Reset(Socket::Side(_), _) | FaultKind::ResetSides(_) => "reset of side",
                 FaultKind::BlackHole(Socket::Main) => "hole in main",
                 FaultKind::BlackHole(Socket::Side(_)) => "hole in side",
                 FaultKind::Outage => "outage",
@@ -147,6 +147,7 @@ pub async fn generated_conversations_keep_the_guarantees_under_faults(_: &'stati
 
 /// The process of one seed.
 pub async fn session_with_fault(_: &'static Over) {
+    watch_windows();
     let Trial { over, has_tls, session, .. } = trial(variable("UCRPC_SEED").expect("a seed"));
     session.run(over, has_tls.then(|| own_tls().trust_rdma(true)).as_ref()).await;
 }

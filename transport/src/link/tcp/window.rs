@@ -89,6 +89,7 @@ impl Windows {
             Some(Note::Resize(scale)) => {
                 let Some(policy) = &mut self.sending else { return Ok(()) };
                 let confirmation = policy.on_resize(scale);
+                log!(trace, connection = ?core.key, window = policy.window(), "a connection's window changes its size");
                 half.lock().numbering.proto.scale_window(policy.scale());
                 core.make_ready(io);
                 tell(half, core, confirmation)?;
