@@ -42,6 +42,16 @@ impl MessageBatch {
         self.size
     }
 
+    /// Bytes of the short messages, with their prefixes.
+    pub(super) fn joined_len(&self) -> usize {
+        self.joined.len()
+    }
+
+    /// Makes room for so many bytes of short messages.
+    pub(super) fn reserve(&mut self, len: usize) {
+        self.joined.reserve(len);
+    }
+
     /// Serializes a message, and appends it.
     #[inline]
     pub(super) fn encode(&mut self, message: &impl Message) {

@@ -135,11 +135,16 @@ pub(crate) fn batches<T: Message>(
 ) -> impl FnMut(&mut Context<'_>) -> Poll<Option<Result<MessageBatch, Status>>> {
     // An error comes after the batch before it.
     let mut failed = None;
+    // A batch usually has the length of the one before it.
+    let mut expected = 0;
     move |cx| {
         let (mut batch, mut count) = (MessageBatch::default(), 0);
         while count < MESSAGES && batch.size() < BYTES {
             match Pin::new(&mut messages).poll_next(cx) {
                 Poll::Ready(Some(Ok(message))) => {
+                    if count == 0 {
+                        batch.reserve(expected);
+                    }
                     batch.encode(&message);
                     count += 1;
                 }
@@ -148,6 +153,7 @@ pub(crate) fn batches<T: Message>(
                 _ => break,
             }
         }
+        expected = batch.joined_len();
         Poll::Ready(Some(Ok(batch)))
     }
 }
