@@ -6,6 +6,7 @@ pub(crate) mod dispatcher;
 pub(crate) mod farewell;
 pub(crate) mod inbox;
 pub(crate) mod info;
+pub(crate) mod lag;
 pub(crate) mod listener;
 pub(crate) mod load;
 pub(crate) mod panics;

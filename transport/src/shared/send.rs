@@ -17,6 +17,7 @@ use crate::{
     queue::Receiver,
     shared::{
         connection::{self, Copied, Direct, Outgoing, Shared},
+        lag::Lag,
         pieces::Pieces,
     },
     tcp::{Stream, Writer},
@@ -59,11 +60,13 @@ pub(crate) struct Numbering {
     stalled: Option<Outgoing>,
     /// Frames wait as if they had no credit. `link/probes.rs` has the reason.
     pub(crate) is_held: bool,
+    pub(crate) lag: Lag,
 }
 
 impl Numbering {
     pub(crate) fn new(peer: Key, credit: Option<Credit>) -> Self {
-        Self { proto: Sending::new((peer.index, peer.generation), credit), stalled: None, is_held: false }
+        let proto = Sending::new((peer.index, peer.generation), credit);
+        Self { proto, stalled: None, is_held: false, lag: Lag::default() }
     }
 
     /// Takes the next frame for which there is credit.
@@ -88,7 +91,7 @@ impl Numbering {
         if self.admit(shared, len) {
             return Ok(Some(out));
         }
-        if !was_stalled {
+        if !was_stalled && !self.waits_for_reads(shared, len) {
             shared.counters.credit_stalls.add_shared(1);
         }
         self.stalled = Some(out);
@@ -99,12 +102,18 @@ impl Numbering {
     /// each under the same lock.
     #[inline(always)]
     pub(crate) fn admit(&mut self, shared: &Shared, bytes: u64) -> bool {
-        let goes = self.stalled.is_none() && !self.is_held && self.proto.take_credit(bytes);
+        let is_next = self.stalled.is_none() && !self.is_held && !self.waits_for_reads(shared, bytes);
+        let goes = is_next && self.proto.take_credit(bytes);
         if goes {
             shared.counters.frames_sent.add(1);
             shared.counters.bytes_sent.add(bytes);
         }
         goes
+    }
+
+    #[inline(always)]
+    fn waits_for_reads(&self, shared: &Shared, bytes: u64) -> bool {
+        bytes >= LARGE as u64 && self.lag.holds_large_frames(shared.counters.bytes_sent.get())
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

@@ -61,7 +61,8 @@ impl Windows {
     pub(super) fn on_credit(&mut self, half: &Mutex<SendHalf>, core: &ConnCore, credit: Credit) -> Result<()> {
         let mut sending = half.lock();
         sending.numbering.proto.give(credit)?;
-        if !sending.numbering.is_stalled() || credit.messages == 0 {
+        let waits_for_reads = sending.numbering.lag.holds_large_frames(core.shared.counters.bytes_sent.get());
+        if !sending.numbering.is_stalled() || waits_for_reads || credit.messages == 0 {
             return Ok(());
         }
         if distance(core).is_none() || sending.numbering.proto.granted() != Some(DEFAULT_WINDOW) {
@@ -144,6 +145,6 @@ fn tell(half: &Mutex<SendHalf>, core: &ConnCore, note: Option<Note>) -> Result<(
     half.lock().control(&header, &note.encode())
 }
 
-fn distance(core: &ConnCore) -> Option<Distance> {
+pub(super) fn distance(core: &ConnCore) -> Option<Distance> {
     core.shared.info.get()?.distance()
 }
