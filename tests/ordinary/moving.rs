@@ -1,25 +1,17 @@
 //! A channel on `auto://` moves from TCP to a faster transport while its first calls are under way.
+//!
+//! The generated conversations check that those calls keep their order.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
-
-use futures_util::future::join_all;
 use testkit::{
     echo::{EchoClient, EchoServer, Seen, Service, UNTIL_OPEN, Way},
-    relay::{Pass, Relay},
     wait::{CALL_TIMEOUT, until},
 };
-use tokio::sync::watch;
-use ucrpc::{CallContext, Channel, Server, Status};
+use ucrpc::{Channel, Server};
 
-use crate::case::{CONCURRENT_SHM, Case, EchoRequest, EchoResponse, Over, SHM, cases, echo_server::Echo};
+use crate::case::{CONCURRENT_SHM, Case, EchoRequest, Over, SHM, cases};
 
-pub const CASES: &[Case] = cases![
-    a_first_call_without_an_answer_does_not_keep_a_channel_on_tcp: &[SHM, CONCURRENT_SHM],
-    calls_keep_their_order_during_the_first_move: &[SHM],
-];
+pub const CASES: &[Case] =
+    cases![a_first_call_without_an_answer_does_not_keep_a_channel_on_tcp: &[SHM, CONCURRENT_SHM]];
 
 fn client(address: &str) -> EchoClient<Channel> {
     EchoClient::new(Channel::builder(address).timeout(CALL_TIMEOUT).connect_lazy().unwrap())
@@ -48,48 +40,4 @@ async fn a_first_call_without_an_answer_does_not_keep_a_channel_on_tcp(over: &'s
         seen.gate.send_replace(true);
         assert_eq!(first.await.is_ok_and(|answer| answer.is_ok()), !is_cancelled);
     }
-}
-
-/// Notes the payloads in the order in which their handlers start.
-struct Journal(Arc<Mutex<Vec<u8>>>);
-
-impl Echo for Journal {
-    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-        self.0.lock().unwrap().extend(request.payload);
-        Ok(EchoResponse::default())
-    }
-}
-
-async fn calls_keep_their_order_during_the_first_move(over: &'static Over) {
-    let journal = Arc::<Mutex<Vec<u8>>>::default();
-    let server = Server::builder().service(EchoServer::new(Journal(journal.clone())));
-    let server = server.listen(over.listen).start().unwrap();
-
-    // The relay holds back the requests that take TCP, but no handshake.
-    let (release, released) = watch::channel(false);
-    let runtime = tokio::runtime::Handle::current();
-    let relay = Relay::start(server.address(), move |link| {
-        let hold = |bytes: &[u8]| {
-            if bytes.windows(4).any(|magic| magic == b"PRPC") {
-                _ = runtime.block_on(released.clone().wait_for(|is_released| *is_released));
-            }
-            Pass::All
-        };
-        link.forward_through(hold, |_| Pass::All);
-    });
-
-    let client = client(relay.address());
-    let start =
-        |number: u8| client.echo(EchoRequest { payload: vec![number].into(), ..Default::default() }).into_future();
-    let mut calls = vec![start(1), start(2)];
-    await_move(&client, over).await;
-    calls.extend([start(3), start(4)]);
-
-    // A call that could overtake would do so in this time.
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    release.send_replace(true);
-    let transports: Vec<_> =
-        join_all(calls).await.into_iter().map(|answer| answer.unwrap().stats().transport).collect();
-    assert_eq!(transports, ["tcp", "tcp", over.transport, over.transport]);
-    assert_eq!(*journal.lock().unwrap(), [1, 2, 3, 4]);
 }

@@ -27,7 +27,7 @@ const BOTH: [Side; 2] = [Side::Client, Side::Server];
 
 pub fn trials() -> Vec<Trial> {
     let names = (0..scaled(12, 132)).map(|seed| format!("{SEEDED}{seed}")).chain(NAMED.map(String::from));
-    let names = names.chain([pairing::OWN_DISPATCHER, pairing::WORN_OUT].map(String::from));
+    let names = names.chain([pairing::WORN_OUT.into()]);
     names.map(|name| child::trial(format!("late/{name}"), &[("UCX_LOG_FILE", "stderr")])).collect()
 }
 
@@ -35,7 +35,6 @@ pub fn run(runtime: &Runtime, name: &str) {
     match name {
         "client" => runtime.block_on(node::main(Side::Client)),
         "server" => runtime.block_on(node::main(Side::Server)),
-        pairing::OWN_DISPATCHER => runtime.block_on(pairing::own_dispatcher()),
         pairing::WORN_OUT => runtime.block_on(pairing::worn_out()),
         _ => {
             let mut case = Case::start(name);

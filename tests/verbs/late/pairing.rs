@@ -1,26 +1,20 @@
 //! Direct reads are safe only between endpoints that UCX has paired.
+//!
+//! The generated conversations cover a client on the dispatcher of its server, whose endpoints are never paired.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use testkit::{
-    relay::Relay,
-    wait::{holds, until},
-};
-use tokio::{task::JoinSet, time::timeout};
+use testkit::wait::{holds, until};
 use ucrpc::{
     CallContext, Channel, Dispatcher, DispatcherConfig, RetryOn, RetryPolicy, Server, Status,
     transport::{__private::start_endpoint_numbers_at, ListenConfig},
 };
 
-use super::{close_sockets, hold_closes, node::limit_locked_memory, plan::Side};
+use super::node::limit_locked_memory;
 use crate::{
-    cable::Cable,
     counts::Counts,
     store::{
         self, EchoRequest, EchoResponse, PATIENCE,
@@ -29,12 +23,10 @@ use crate::{
     },
 };
 
-pub const OWN_DISPATCHER: &str = "a_call_to_its_own_dispatcher_gets_no_reused_bytes";
 pub const WORN_OUT: &str = "workers_are_replaced_before_the_endpoint_numbers_run_out";
 
 const BLOCK: usize = 64 << 10;
 const SENT: u8 = 1;
-const REUSED: u8 = 0xee;
 
 /// Counts the attachments with wrong bytes.
 struct Checker(Arc<AtomicUsize>);
@@ -73,38 +65,6 @@ async fn connect(address: &str, on: &Dispatcher) -> EchoClient {
 
 fn count(name: &str) -> u64 {
     Counts::of(std::process::id()).get(name)
-}
-
-/// The client's end closes while the server's card delays its reads.
-pub async fn own_dispatcher() {
-    const BLOCKS: usize = 8;
-    let both = dispatcher();
-    let (server, wrong) = serve(&both);
-    let relay = Relay::transparent(server.address());
-    let client = connect(relay.address(), &both).await;
-    let region = store::registered_region(BLOCKS * BLOCK).await;
-
-    let reads = count("reads");
-    Cable::LateReads.set_here();
-    hold_closes(&relay);
-    let mut calls = JoinSet::new();
-    for _ in 0..BLOCKS {
-        let mut block = region.alloc(BLOCK).await.expect("it fits");
-        block.fill(SENT);
-        calls.spawn(client.echo(EchoRequest::default()).attachment(block.freeze()).into_future());
-    }
-    until("a read is posted", || count("reads") > reads).await;
-    close_sockets(&relay, Side::Client);
-    calls.join_all().await;
-
-    // The memory may also stay until the reads have ended.
-    let reused = timeout(Duration::from_secs(2), region.alloc(BLOCKS * BLOCK)).await;
-    let _reused = reused.map(|whole| whole.map(|mut whole| (whole.fill(REUSED), whole)));
-    Cable::Working.set_here();
-    until("the reads end", || both.stats().ucx_inflight == 0).await;
-    close_sockets(&relay, Side::Server);
-    until("both ends have closed", || both.stats().connections == 0).await;
-    assert_eq!(wrong.load(Relaxed), 0, "handlers have seen wrong bytes");
 }
 
 /// Without new workers, the third connection would be unpaired. The first one keeps its workers alive meanwhile.

@@ -73,6 +73,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: "cargo test --workspace --test contract -- shm/each_frame_wakes",
     },
     Mutation {
+        name: "unlimited-lag",
+        file: "transport/src/shared/lag.rs",
+        from: "|limit| sent >= limit",
+        to: "|limit| sent >= limit << 20",
+        test: "cargo test --workspace --test ordinary -- tcp/the_requests_of_a_client_that_lags",
+    },
+    Mutation {
         name: "unanchored-bodies",
         file: "transport/src/ucx/am.rs",
         from: "Hold::Anchor(anchor);",
@@ -138,6 +145,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         from: "self.policy_repeats(&stuck_error().into(), false) &&",
         to: "(self.policy_repeats(&stuck_error().into(), false) || self.stats.attempts > 0) &&",
         test: FAULTS_ON_CARD,
+    },
+    Mutation {
+        name: "ignored-fence",
+        file: "rpc/src/client/succession.rs",
+        from: "is_held |= stage.open_fences > 0;",
+        to: "is_held &= stage.open_fences > 0;",
+        test: FAULTS,
     },
     Mutation {
         name: "unsent-frame",

@@ -11,6 +11,7 @@ pub(crate) const MEMBERS: &[&str] = &[
     "features",
     "gvisor",
     "hostile",
+    "optimized",
     "soak",
     "stress",
     "tunnel",
