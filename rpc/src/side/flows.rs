@@ -43,6 +43,7 @@ pub(super) fn are_possible(main: &Sender) -> bool {
 }
 
 pub(super) struct Flows {
+    is_of_server: bool,
     pub(super) growth: Growth,
     /// How many this side has last asked for, and the same for the peer. A peer that never says is of an older release.
     pub(super) told: Option<usize>,
@@ -59,9 +60,10 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(is_of_server: bool, now: Instant) -> Self {
         let (main, places) = (Meter::default(), HeldPlaces { of: PLACES.get(), count: 0 });
         Self {
+            is_of_server,
             growth: Growth::new(now),
             told: None,
             heard: None,
@@ -79,9 +81,18 @@ impl Flows {
         self.heard.is_some()
     }
 
+    /// Returns true if this side measures its rate, and tells the peer what it wants.
+    ///
+    /// A client waits for the server's message, because an older server would count the client's as an invalid frame. A server does not
+    /// wait for the answer, which takes as long as its queue.
+    pub(super) fn are_active(&self) -> bool {
+        self.is_of_server || self.are_agreed()
+    }
+
     /// How many this side wants for what it sends.
     pub(super) fn wanted(&self) -> usize {
-        self.growth.wanted().max(FORCED.load(Relaxed))
+        let for_rate = if self.are_agreed() { self.growth.wanted() } else { 1 };
+        for_rate.max(FORCED.load(Relaxed))
     }
 
     /// A flow's TCP connection was refused while `open` others were open, so a firewall or a proxy allows no more.
