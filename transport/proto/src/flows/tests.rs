@@ -15,12 +15,27 @@ struct World {
     flow: f64,
     card: f64,
     demand: f64,
+    /// The bytes that wait for each busy flow.
+    queue: u64,
+    round_trip: Duration,
 }
 
 impl World {
     fn new(seed: u64, flow: f64, card: f64) -> Self {
         let (now, random) = (Instant::now(), fastrand::Rng::with_seed(seed));
-        Self { growth: Growth::new(now), now, random, open: 1, allowed: MAX_FLOWS, flow, card, demand: f64::MAX }
+        let (growth, round_trip) = (Growth::new(now), Duration::from_millis(2));
+        Self {
+            growth,
+            now,
+            random,
+            open: 1,
+            allowed: MAX_FLOWS,
+            flow,
+            card,
+            demand: f64::MAX,
+            queue: 2 << 20,
+            round_trip,
+        }
     }
 
     /// Returns the median and the highest number of flows.
@@ -30,12 +45,12 @@ impl World {
             let capacity = self.card.min(self.flow * self.open as f64);
             let rate = 1e6 * capacity.min(self.demand) * (0.9 + 0.2 * self.random.f64());
             let busy = if self.demand > capacity { self.open } else { 0 };
-            let round_trip = Duration::from_millis(2);
+            let round_trip = self.round_trip;
             let sample = Sample {
                 open: self.open,
                 busy,
                 delivered: (rate * TICK.as_secs_f64()) as u64,
-                backlog: (rate * round_trip.as_secs_f64()) as u64 + ((busy as u64) << 21),
+                backlog: (rate * round_trip.as_secs_f64()) as u64 + busy as u64 * self.queue,
                 round_trip,
                 is_changing: false,
             };
@@ -87,6 +102,14 @@ fn flows_that_add_nothing_are_open_for_at_most_a_fifth_of_the_first_minute() {
 fn a_sender_that_does_not_wait_for_the_network_or_whose_peer_has_stopped_tries_nothing() {
     assert_eq!(World { demand: 500.0, ..World::new(1, 600.0, 12_000.0) }.run(60), (1, 1));
     assert_eq!(World::new(1, 0.0, 0.0).run(60), (1, 1));
+}
+
+#[test]
+fn a_sender_tries_nothing_if_twice_its_rate_would_exceed_the_window() {
+    let long =
+        |flow| World { queue: 32 << 20, round_trip: Duration::from_millis(500), ..World::new(1, flow, 12_000.0) };
+    assert_eq!(long(100.0).run(600), (1, 1));
+    assert_eq!(long(50.0).run(600), (16, 16));
 }
 
 #[test]
