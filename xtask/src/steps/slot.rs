@@ -4,7 +4,7 @@ use super::{Step, long};
 use crate::{shell::command, workspace::root};
 
 /// The steps that take turns. Add one when `cargo xtask test --ci NAME` has passed three times. It should take
-/// at most five minutes on two idle cores.
+/// at most five minutes on two idle cores. `optimized` takes about ten, because no other step builds with `--release`.
 #[rustfmt::skip]
 pub(crate) const MEMBERS: &[&str] = &[
     "docs",
