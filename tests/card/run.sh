@@ -21,6 +21,9 @@ if [ -z "${UCRPC_KEY_FILE:-}" ]; then
     (umask 077 && od -An -vtx1 -N32 /dev/urandom | tr -d ' \n' >"$UCRPC_KEY_FILE")
 fi
 
+# On AMD's processors, UCX would register all memory twice, and so change the card's counts.
+export UCX_IB_PCI_RELAXED_ORDERING="${UCX_IB_PCI_RELAXED_ORDERING:-no}"
+
 # The loader splits LD_PRELOAD at spaces, which the path of a clone may have.
 ln -s "$CARD_BUILD/libcard.so" "$CARD_FABRIC"
 export CARD_BUILD CARD_FABRIC CARD_HOST UCRPC_KEY_FILE

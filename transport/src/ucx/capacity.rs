@@ -129,8 +129,11 @@ pub(super) fn queue_pairs(settings: &conf::Written) -> u64 {
 
 /// How often a device pins the memory that is registered with it. With relaxed ordering, which UCX prefers for NVIDIA's cards on
 /// AMD's processors, it registers everything a second time with strict ordering. UCX 1.21 alone also prefers it on Intel's Emerald Rapids.
+///
+/// Old versions of UCX use relaxed ordering on other cards too, and prefer it on AMD's processors up to Milan.
 pub(super) fn pins_per_device(root: &Path, settings: &conf::Written, version: Option<(u32, u32, u32)>) -> u64 {
-    if !lanes::has_mlx5(root) {
+    let has_mlx5 = lanes::has_mlx5(root);
+    if !has_mlx5 && version.is_none_or(|version| version >= (1, 15, 0)) {
         return 1;
     }
 
@@ -138,7 +141,9 @@ pub(super) fn pins_per_device(root: &Path, settings: &conf::Written, version: Op
     let is_relaxed = match setting.as_str() {
         "auto" => std::fs::read_to_string(root.join("proc/cpuinfo")).is_ok_and(|text| {
             let is_emerald_rapids = text.contains("GenuineIntel") && text.contains("model\t\t: 207\n");
-            text.contains("AuthenticAMD") || (is_emerald_rapids && matches!(version, Some((1, 21, _))))
+            let is_milan = text.contains("cpu family\t: 25\n") && text.contains("model\t\t: 1\n");
+            let is_known = has_mlx5 || is_milan || text.contains("cpu family\t: 23\n");
+            (text.contains("AuthenticAMD") && is_known) || (is_emerald_rapids && matches!(version, Some((1, 21, _))))
         }),
         "n" | "no" | "off" | "0" => false,
         _ => true,
@@ -251,6 +256,17 @@ mod tests {
 
         std::fs::remove_dir_all(machine.root().join("dev")).expect("a folder");
         assert_eq!(ports(""), None);
+    }
+
+    #[test]
+    fn old_ucx_pins_memory_twice_on_any_card_up_to_milan() {
+        for (family, model, minor, expected) in [(23, 49, 13, 2), (25, 1, 13, 2), (25, 17, 13, 1), (25, 1, 22, 1)] {
+            let machine = Machine::mlx5(0);
+            let cpu = format!("vendor_id\t: AuthenticAMD\ncpu family\t: {family}\nmodel\t\t: {model}\n");
+            machine.write("proc/cpuinfo", &cpu);
+            let pins = pins_per_device(machine.root(), &conf::Written::default(), Some((1, minor, 0)));
+            assert_eq!(pins, expected, "{cpu} with UCX 1.{minor}");
+        }
     }
 
     #[test]
