@@ -85,7 +85,7 @@ impl Http {
         self
     }
 
-    /// Whether near clients get the pages. Default: yes. Set it to `false` if a reverse proxy on the same host makes the
+    /// Serves the pages to near clients. Default: yes. Set it to `false` if a reverse proxy on the same host makes the
     /// port public, because its clients look near.
     #[must_use]
     pub fn pages(mut self, pages: bool) -> Self {
@@ -96,7 +96,7 @@ impl Http {
 
 #[cfg(feature = "grpc")]
 impl Http {
-    /// Whether gRPC's clients may call the services and `grpc.health.v1.Health`. Pages and JSON then work over HTTP/2,
+    /// Lets gRPC clients call the services and `grpc.health.v1.Health`. Pages and JSON then work over HTTP/2,
     /// too. Default: no.
     ///
     /// If a service does not declare its methods, as in a gateway, they are treated as unary.
@@ -130,7 +130,7 @@ impl Http {
         self
     }
 
-    /// Whether gRPC's clients may read the schemas of the services, as `grpcurl` does. They must pass the server's
+    /// Lets gRPC clients read the schemas of the services, as `grpcurl` does. They must pass the server's
     /// authenticator; interceptors do not see them. This needs [`Self::grpc`], and `descriptors(true)` in `build.rs`.
     /// Default: no.
     ///
@@ -172,7 +172,7 @@ impl Http {
 
 #[cfg(feature = "json")]
 impl Http {
-    /// Whether `POST /package.Service/Method` calls a method, with JSON or protobuf as the body. JSON needs
+    /// Lets `POST /package.Service/Method` call a method, with JSON or protobuf as the body. JSON needs
     /// `descriptors(true)` in `build.rs`. Default: no.
     ///
     /// # Encodings

@@ -47,7 +47,7 @@ impl MessageBatch {
         self.joined.len()
     }
 
-    /// Makes room for so many bytes of short messages.
+    /// Reserves capacity for `len` bytes of short messages.
     pub(super) fn reserve(&mut self, len: usize) {
         self.joined.reserve(len);
     }

@@ -89,7 +89,7 @@ enum Habit {
     Desertion(Duration),
     /// Streams move to the side connection, pause, and return with small messages.
     Return,
-    /// Streams begin with so many short messages that they are packed, and have more around each of their others.
+    /// Each stream begins with enough short messages to be packed, and has further ones around each longer message.
     Flood(usize),
 }
 

@@ -29,7 +29,9 @@ fn echo_all(over: &Over) -> u64 {
     };
     let mut calls: FuturesUnordered<_> = (0..CALLS).map(echo).collect();
 
-    let (began, cx, mut most) = (Instant::now(), &mut Context::from_waker(Waker::noop()), 0);
+    let began = Instant::now();
+    let cx = &mut Context::from_waker(Waker::noop());
+    let mut most = 0;
     while !calls.is_empty() {
         assert!(began.elapsed() < PATIENCE, "{} calls have not ended", calls.len());
         _ = calls.poll_next_unpin(cx);

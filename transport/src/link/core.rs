@@ -60,8 +60,9 @@ pub(crate) struct Progress {
     pub(super) sent: u64,
     pub(super) unsent: Unsent,
     pub(super) consumed: u64,
-    /// Whether frames were waiting to be sent, and whether frames were waiting for the application.
+    /// True if frames were waiting to be sent.
     pub(super) queued: bool,
+    /// True if frames were waiting for the application.
     pub(super) delivered: bool,
     /// The first of the looks in a row at which no waiting frame had left.
     pub(super) blocked_since: Option<Instant>,
