@@ -46,7 +46,11 @@ fn sum(cx: &mut CallContext) -> Result<MessageBuf, Status> {
     let mut sums = Vec::new();
     for (name, bytes) in read_arrays(cx)? {
         // An array may begin at any address, so its elements are read as bytes.
-        let elements = bytes.chunks_exact(size_of::<f32>()).map(|it| f32::from_le_bytes([it[0], it[1], it[2], it[3]]));
+        let elements = bytes
+            .as_chunks::<{ size_of::<f32>() }>()
+            .0
+            .iter()
+            .map(|it| f32::from_le_bytes([it[0], it[1], it[2], it[3]]));
         sums.extend(elements.map(f64::from).sum::<f64>().to_le_bytes());
         described.push((name, "float64".to_owned(), Vec::new()));
     }

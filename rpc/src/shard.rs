@@ -47,7 +47,7 @@ impl Shard {
         static OVERFLOWS: AtomicU64 = AtomicU64::new(0);
         let take_lowest = |taken: u64| Some(taken | taken.checked_add(1)?);
         let claim = |release: &Release| {
-            let number = TAKEN.fetch_update(Relaxed, Relaxed, take_lowest).ok()?.trailing_ones();
+            let number = TAKEN.try_update(Relaxed, Relaxed, take_lowest).ok()?.trailing_ones();
             release.0.set(1 << number);
             Some(Self(number as u8))
         };

@@ -25,7 +25,7 @@ pub(super) fn new_bed() -> Bed {
 }
 
 /// For cases that open a connection after another one has ended. A UCX with assertions may abort if two workers of a
-/// process reuse a descriptor of its connection manager (`async.c:643`, see `sys/bindings.md`).
+/// process reuse a descriptor of its connection manager (`async.c:643`, see `ucx-sys/bindings.md`).
 pub(super) fn on_one_dispatcher() -> Bed {
     let both = dispatcher("both");
     Bed { backend: &CM, server: both.clone(), client: both, config: DispatcherConfig::default(), tls: None }

@@ -241,7 +241,10 @@ async fn attachments_of_whole_pages_begin_on_a_page(over: &Over) {
         let put = client.echo(request).attachment(block.clone()).await.unwrap();
         assert_eq!(put.payload, "0", "{pages} pages after a message of {message} bytes");
         let got = client.echo(ask(GET, index)).await.unwrap();
-        assert!(got.attachment() == &block && got.attachment().as_ptr() as usize % 4096 == 0, "{pages} pages");
+        assert!(
+            got.attachment() == &block && (got.attachment().as_ptr() as usize).is_multiple_of(4096),
+            "{pages} pages"
+        );
     }
 }
 

@@ -143,7 +143,7 @@ impl Moody {
 
     fn decide(&self) -> Result<(), Status> {
         self.seen.fetch_add(1, Ordering::SeqCst);
-        let left = self.refuse.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
+        let left = self.refuse.try_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1));
         if left.is_ok() { Err(self.code.into()) } else { Ok(()) }
     }
 }

@@ -145,8 +145,9 @@ fn small_and_large_calls_fill_the_wire_and_keep_their_order(bed: &Bed) {
     );
     here(bed, server, RetryOn::Never, async |_, client| {
         let all = bytes_of(7, 30_000);
-        let payload =
-            |i: usize| all.slice(i..i + if i % 500 == 0 { 20_000 } else { [0, 380, 1900, 7990][i % 4] + i % 211 });
+        let payload = |i: usize| {
+            all.slice(i..i + if i.is_multiple_of(500) { 20_000 } else { [0, 380, 1900, 7990][i % 4] + i % 211 })
+        };
         let call = |i: usize| client.echo(EchoRequest { payload: payload(i), ..sleeping(i as u32) }).into_future();
         for (i, response) in (1..).zip(join_all((1..3000).map(call)).await) {
             assert_eq!(response.unwrap().payload, payload(i));

@@ -6,7 +6,6 @@
 //! - `netns/`: `ip` (iproute2), and root or user namespaces.
 //! - `versions/`: the other versions of UCX that `xtask/scripts/wheels.sh` fetches.
 //! - `root/`: root, to run peers as other users.
-//! - `released/` and `future/released/`: the programs that `xtask/scripts/released.sh` builds.
 //!
 //! `cargo test --test two_process -- kill` runs the tests with `kill` in their names; the detection times are printed at the end.
 
@@ -17,7 +16,6 @@ mod crowds;
 mod cut;
 mod death;
 mod far;
-mod future;
 mod guests;
 mod halfway;
 mod hostile;
@@ -31,7 +29,6 @@ mod peer;
 mod process;
 mod rails;
 mod relay;
-mod released;
 mod settings;
 mod suite;
 mod table;
@@ -49,10 +46,6 @@ fn main() -> ExitCode {
         return status;
     }
     match std::env::var(process::ROLE).as_deref() {
-        Ok(released::USER) => {
-            released::program::main();
-            return ExitCode::SUCCESS;
-        }
         Ok(rails::store::ROLE) => {
             rails::store::main();
             return ExitCode::SUCCESS;
@@ -76,7 +69,6 @@ fn main() -> ExitCode {
             trials.extend(guests::trials());
         } else {
             trials.extend(cards::trials());
-            trials.extend(released::over_verbs());
         }
     } else {
         trials.extend(negotiation::trials());
@@ -92,8 +84,6 @@ fn main() -> ExitCode {
         trials.extend(hosts::trials());
         trials.extend(containers::trials());
         trials.extend(suite::trials());
-        trials.extend(released::trials());
-        trials.extend(future::trials());
         trials.extend(crowds::trials());
     }
     let conclusion = libtest_mimic::run(&arguments, trials);

@@ -69,7 +69,7 @@ pub(crate) fn wheel(version: &str) -> (&'static str, &'static str) {
 }
 
 /// A case in which a peer dies or stops while it uses UCX's tcp lanes. A UCX with assertions, such as Debian's, may then
-/// abort the survivor (`sys/bindings.md`). So the case runs on the newest wheel, and in a long run on each of them. `run`
+/// abort the survivor (`ucx-sys/bindings.md`). So the case runs on the newest wheel, and in a long run on each of them. `run`
 /// gets the version.
 pub(crate) fn without_assertions(name: &str, run: impl Fn(&str) -> Outcome + Clone + Send + 'static) -> Vec<Trial> {
     let trial = |&version: &&'static str| {

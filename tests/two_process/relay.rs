@@ -19,18 +19,6 @@ use crate::process::KEY;
 /// Changes a message of the negotiation.
 pub(crate) type Edit = fn(&mut Message);
 
-/// Changes the bytes of a message.
-type Dress = fn(Vec<u8>) -> Vec<u8>;
-
-/// A message as a later release may write it: with a higher minor version, and a field that nobody knows yet.
-pub(crate) fn later(mut message: Vec<u8>) -> Vec<u8> {
-    message[6] = 9;
-    message.extend(b"\x64\0\x05\0later");
-    let fields = (message.len() - hello::ENVELOPE) as u32;
-    message[8..hello::ENVELOPE].copy_from_slice(&fields.to_le_bytes());
-    message
-}
-
 /// Changes nothing.
 pub(crate) fn honest(_: &mut Message) {}
 
@@ -43,20 +31,6 @@ pub(crate) struct HandshakeRelay {
 impl HandshakeRelay {
     /// Relays to `server`, and changes the messages of each side.
     pub(crate) fn start(server: SocketAddr, from_client: Edit, from_server: Edit) -> Self {
-        Self::start_as(server, from_client, from_server, |bytes| bytes)
-    }
-
-    /// Relays to `server`, and makes each side look like a later release to the other.
-    pub(crate) fn start_later(server: SocketAddr) -> Self {
-        let new_feature = |message: &mut Message| match message {
-            Message::ClientHello(hello) => hello.supported_features |= 1 << 40,
-            Message::Accept(accept) => accept.supported_features |= 1 << 40,
-            _ => {}
-        };
-        Self::start_as(server, new_feature, new_feature, later)
-    }
-
-    fn start_as(server: SocketAddr, from_client: Edit, from_server: Edit, dress: Dress) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind");
         let address = listener.local_addr().expect("bound");
         let responses: Arc<Mutex<Vec<_>>> = Arc::default();
@@ -67,7 +41,6 @@ impl HandshakeRelay {
                 let seen = seen.clone();
                 std::thread::spawn(move || {
                     let (mut client, mut server) = (Side::new(client), Side::new(server));
-                    (client.dress, server.dress) = (dress, dress);
                     let _ = negotiate(&mut client, &mut server, from_client, from_server, &seen);
                     let (back, forth) = (client.both_ways(), server.both_ways());
                     std::thread::spawn(move || copy(back.0, forth.1));
@@ -101,7 +74,7 @@ fn negotiate(
     let trust = Trust::Key(KEY);
     client.transcript = Some(Transcript::new(&trust, &bytes));
     from_client(&mut hello);
-    let bytes = (server.dress)(hello::encode(&hello));
+    let bytes = hello::encode(&hello);
     server.transcript = Some(Transcript::new(&trust, &bytes));
     server.stream.write_all(&bytes).ok()?;
     loop {
@@ -125,13 +98,11 @@ pub(crate) struct Side {
     pub(crate) stream: TcpStream,
     unread: Vec<u8>,
     transcript: Option<Transcript>,
-    /// What happens to the bytes of messages without a MAC that go to this side.
-    dress: Dress,
 }
 
 impl Side {
     pub(crate) fn new(stream: TcpStream) -> Self {
-        Self { stream, unread: Vec::new(), transcript: None, dress: |bytes| bytes }
+        Self { stream, unread: Vec::new(), transcript: None }
     }
 
     /// Sends a hello, which begins the handshake.
@@ -145,7 +116,7 @@ impl Side {
     pub(crate) fn say(&mut self, message: &Message) {
         let bytes = match &mut self.transcript {
             Some(transcript) if is_sealed(message) => transcript.seal(message),
-            _ => (self.dress)(hello::encode(message)),
+            _ => hello::encode(message),
         };
         // Ignores errors, because the other side may already have closed the connection.
         let _ = self.stream.write_all(&bytes);

@@ -191,7 +191,7 @@ fn inject(world: &mut World, fault: Fault, node: usize) -> Option<Pause> {
         Fault::Cut => world.nodes[node].relay.as_mut().unwrap().cut(),
         Fault::GracefulRestart | Fault::HastyRestart | Fault::AbruptRestart => {
             let grace = if fault == Fault::HastyRestart { ms(fastrand::u64(..600)) } else { AMPLE };
-            stop(world, node, Some(grace).filter(|_| fault != Fault::AbruptRestart));
+            stop(world, node, (fault != Fault::AbruptRestart).then_some(grace));
             world.run_for(ms(fastrand::u64(10..500)));
             world.start(node, Pace::Awaits);
         }

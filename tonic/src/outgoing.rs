@@ -31,11 +31,11 @@ impl Outgoing {
         let mut polled = Pin::new(&mut body).poll_frame(&mut cx);
 
         let mut data = Bytes::new();
-        if let Poll::Ready(Some(Ok(frame))) = &mut polled {
-            if let Some(first) = frame.data_mut().filter(|first| first.len() <= MAX_FIRST) {
-                data = mem::take(first);
-                polled = Pin::new(&mut body).poll_frame(&mut cx);
-            }
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(first) = frame.data_mut().filter(|first| first.len() <= MAX_FIRST)
+        {
+            data = mem::take(first);
+            polled = Pin::new(&mut body).poll_frame(&mut cx);
         }
 
         let (then, next) = match polled {

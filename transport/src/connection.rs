@@ -452,10 +452,10 @@ impl Sender {
     #[inline]
     pub(crate) fn enqueue(&self, outgoing: Outgoing, len: u64) -> Result<(), SendError> {
         let shared = self.shared();
-        if shared.dispatcher.is_left_behind() {
-            if let Some(error) = shared.dispatcher.gone() {
-                return Err(SendError::Closed(outgoing.frame, error));
-            }
+        if shared.dispatcher.is_left_behind()
+            && let Some(error) = shared.dispatcher.gone()
+        {
+            return Err(SendError::Closed(outgoing.frame, error));
         }
         match shared.queue.push(outgoing, len) {
             Ok(()) => {

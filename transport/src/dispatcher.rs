@@ -222,10 +222,11 @@ impl Dispatcher {
     pub fn shutdown(&self) {
         self.shared.stop();
         let thread = self.shared.thread.lock().take();
-        if let Some(thread) = thread {
-            if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-                log!(error, dispatcher = self.shared.id, "the dispatcher thread panicked");
-            }
+        if let Some(thread) = thread
+            && thread.thread().id() != std::thread::current().id()
+            && thread.join().is_err()
+        {
+            log!(error, dispatcher = self.shared.id, "the dispatcher thread panicked");
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     workspace::root,
 };
 
-const COMMITTED: &str = "sys/src/bindings.rs";
+const COMMITTED: &str = "ucx-sys/src/bindings.rs";
 
 pub(crate) fn run() -> Result<ExitCode, String> {
     let needs = [UCX_HEADERS, LIBCLANG];

@@ -98,7 +98,7 @@ impl<'a> Selection<'a> {
         }
         listing.push(if self.is_of_raft() { "sh xtask/scripts/raft.sh cargo test" } else { "cargo test --workspace" });
         if self.command.contains(&"--lib") {
-            listing.push(if self.is_of_raft() { "--lib" } else { "--exclude 'released*' --lib" });
+            listing.push("--lib");
         }
         listing.extend(self.values_of("--test").into_iter().flat_map(|name| ["--test", name]));
 

@@ -2,11 +2,6 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "api")]
-mod api;
-#[cfg(not(feature = "api"))]
-#[path = "api_anew.rs"]
-mod api;
 mod bindings;
 mod book;
 mod card;
@@ -68,10 +63,8 @@ enum Command {
     ///
     /// Exit codes: 0 all cases passed, 1 a case failed, 2 the host has no device or no UCX.
     RdmaReport(rdma_report::Args),
-    /// Regenerates sys/src/bindings.rs from the installed headers of UCX 1.13
+    /// Regenerates ucx-sys/src/bindings.rs from the installed headers of UCX 1.13
     Bindings,
-    /// Writes the public API of each library to tests/api
-    Api(api::Args),
     /// Builds the manual as a web site with navigation and search, in target/book/html
     Book,
     /// Makes and checks the crates, wheels and archives of a release, in target/dist
@@ -89,7 +82,6 @@ fn main() -> ExitCode {
         Command::RdmaVm(args) => rdma_vm::run(&args),
         Command::RdmaReport(args) => rdma_report::run(&args),
         Command::Bindings => bindings::run(),
-        Command::Api(args) => api::run(&args),
         Command::Book => book::run(),
         Command::Dist(args) => dist::run(&args),
     };

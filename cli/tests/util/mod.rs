@@ -70,7 +70,7 @@ pub(crate) fn as_brpc(server: &str) -> String {
 /// Forwards connections to a `tcp://` server, but closes the first `count` that do not begin with a call. Returns host and port.
 pub(crate) fn close_handshakes(server: &str, count: usize) -> String {
     let left = AtomicUsize::new(count);
-    let may_close = move || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
+    let may_close = move || left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok();
     let relay = Relay::start(server.strip_prefix("tcp://").expect("a tcp:// address"), move |link| {
         if link.magic() == Some(*b"PRPC") || !may_close() {
             link.forward();

@@ -240,12 +240,10 @@ impl Reader<'_> {
             }
             if given.contains_key(&field.number) {
                 self.given_twice(&at)?;
-            } else if let Some(oneof) = &field.oneof {
-                if let Some((_, other, _)) = oneof.fields().find_map(|one| given.get(&one.number())) {
-                    return Err(
-                        at.error(format_args!("{other} is set, too, and both are in the oneof {}", oneof.name()))
-                    );
-                }
+            } else if let Some(oneof) = &field.oneof
+                && let Some((_, other, _)) = oneof.fields().find_map(|one| given.get(&one.number()))
+            {
+                return Err(at.error(format_args!("{other} is set, too, and both are in the oneof {}", oneof.name())));
             }
             given.insert(field.number, (field, key.as_str(), *json));
         }

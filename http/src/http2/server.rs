@@ -101,10 +101,10 @@ pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Lim
     drop(requests);
     // The last responses must leave before the server counts as stopped. Idle clients may never answer the close.
     let (closing, late) = (pin!(sender.close()), dispatcher.sleep_until(Instant::now() + LAST_ANSWER));
-    if let Either::Right(((), closing)) = select(closing, late).await {
-        if sender.queued().0 > 0 {
-            let _ = closing.await;
-        }
+    if let Either::Right(((), closing)) = select(closing, late).await
+        && sender.queued().0 > 0
+    {
+        let _ = closing.await;
     }
 }
 

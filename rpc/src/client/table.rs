@@ -100,7 +100,7 @@ impl Entered {
     /// Returns true if the attempt's latency should count for the health of its server.
     #[inline]
     pub(super) fn is_sample(self) -> bool {
-        self.waiting < SAMPLE_ONE_IN || (self.id >> PLACE_BITS) as usize % SAMPLE_ONE_IN == 0
+        self.waiting < SAMPLE_ONE_IN || ((self.id >> PLACE_BITS) as usize).is_multiple_of(SAMPLE_ONE_IN)
     }
 }
 

@@ -164,7 +164,7 @@ impl Admission {
         }
 
         let add = |passing| Some(passing + bytes as u64).filter(|sum| sum + reserved <= self.max_bytes);
-        self.passing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Exceeded::Bytes)?;
+        self.passing.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Exceeded::Bytes)?;
         let taken = self.take(service, method, bytes).map(|taken| Taken { is_passing: true, ..taken });
         taken.inspect_err(|_| _ = self.passing.fetch_sub(bytes as u64, Ordering::Relaxed))
     }

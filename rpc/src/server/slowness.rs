@@ -75,7 +75,7 @@ impl Slowness {
     pub(super) fn record(&self, nanos: u64, messages: u32) {
         if nanos <= SLOW_POLL * u64::from(messages.clamp(1, MAX_MESSAGES)) {
             let leak = nanos.max(LEAK);
-            _ = self.stall.fetch_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(leak)));
+            _ = self.stall.try_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(leak)));
             return self.update(|owed, level| owed.saturating_sub(POLL_OWED) + level.saturating_sub(leak));
         }
 
@@ -90,7 +90,7 @@ impl Slowness {
 
     /// `change` gets the two parts of the bucket's number.
     fn update(&self, change: impl Fn(u64, u64) -> u64) {
-        _ = self.bucket.fetch_update(Relaxed, Relaxed, |now| {
+        _ = self.bucket.try_update(Relaxed, Relaxed, |now| {
             let level = now % POLL_OWED;
             (now != PINNED).then(|| change(now - level, level)).filter(|next| *next != now)
         });

@@ -77,12 +77,12 @@ impl Path {
 
 impl StreamPath {
     fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
-        if let Route::Main { large } = &mut self.route {
-            if frame.len() >= LARGE_IN_STREAM {
-                *large += frame.len();
-                if *large >= LARGE {
-                    self.route = self.sides.move_stream(frame.len(), self.may_be_passed).unwrap_or(self.route);
-                }
+        if let Route::Main { large } = &mut self.route
+            && frame.len() >= LARGE_IN_STREAM
+        {
+            *large += frame.len();
+            if *large >= LARGE {
+                self.route = self.sides.move_stream(frame.len(), self.may_be_passed).unwrap_or(self.route);
             }
         }
         match self.route {

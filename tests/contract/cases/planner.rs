@@ -249,7 +249,7 @@ fn plan_later_slowly(bed: &Bed) {
 
 fn plan_refuse(bed: &Bed) {
     let plan = |a: &Announcement<'_>| {
-        if a.head[0] % 2 == 0 { RecvPlan::Refuse("even".into()) } else { RecvPlan::Pool }
+        if a.head[0].is_multiple_of(2) { RecvPlan::Refuse("even".into()) } else { RecvPlan::Pool }
     };
     let (client, mut server) = pair(bed, &planned(plan));
     let (rounds, mut refused) = (20, 0);

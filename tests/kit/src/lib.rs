@@ -18,7 +18,6 @@ pub mod ports;
 pub mod process;
 pub mod progress;
 pub mod relay;
-pub mod releases;
 pub mod scale;
 pub mod wait;
 

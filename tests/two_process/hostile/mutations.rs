@@ -171,7 +171,7 @@ fn server(env: Env<'static>, sealed: bool) -> Outcome {
             let (corpus, left, port, answers) = (&corpus, &left, &port, &answers);
             scope.spawn(move || {
                 let mut random = Rng::with_seed(1 + thread as u64);
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok() {
                     let answer = talk(port, &mut random, corpus, sealed);
                     *answers.lock().expect("no panic").entry(answer).or_default() += 1;
                 }

@@ -192,7 +192,7 @@ pub(super) fn crowd(words: &Words<'_>) {
                 while left.load(Ordering::Acquire) > 0 {
                     let on = super::dispatcher();
                     for _ in 0..OF_A_WORKER {
-                        if left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_err() {
+                        if left.try_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_err() {
                             break;
                         }
                         let channel = channel(&on, words);

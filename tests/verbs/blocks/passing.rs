@@ -150,7 +150,7 @@ pub async fn share_a_congested_connection() {
     let (puts, gets) = (Cell::new(0), Cell::new(0));
     let call = async |caller: usize| {
         let (command, attachment, count) =
-            if caller % 2 == 0 { ("ignore", block.clone(), &puts) } else { ("get", Bytes::new(), &gets) };
+            if caller.is_multiple_of(2) { ("ignore", block.clone(), &puts) } else { ("get", Bytes::new(), &gets) };
         while puts.get() + gets.get() < CALLS {
             client.echo(request(command, &BLOCK)).attachment(attachment.clone()).await.expect("a call");
             count.set(count.get() + 1);

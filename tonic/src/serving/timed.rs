@@ -42,10 +42,10 @@ impl http_body::Body for Timed {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)?);
-        if let Some(trailers) = frame.as_ref().and_then(Frame::trailers_ref) {
-            if let Some(timer) = self.timer.take() {
-                end(timer, trailers);
-            }
+        if let Some(trailers) = frame.as_ref().and_then(Frame::trailers_ref)
+            && let Some(timer) = self.timer.take()
+        {
+            end(timer, trailers);
         }
         Poll::Ready(frame.map(Ok))
     }

@@ -1,7 +1,7 @@
 //! Decides which short messages a ConnectX may send inline.
 //!
 //! An inline send spares the card a read, but takes up to four blocks of its queue pair, and may overdraw the pair. If the pair then fails,
-//! UCX never destroys it (`sys/bindings.md`). All other posts take one block. UCX does not tell how full a pair is, so messages are inline
+//! UCX never destroys it (`ucx-sys/bindings.md`). All other posts take one block. UCX does not tell how full a pair is, so messages are inline
 //! only while it is very probably far from full: when no transfer is in progress, and few messages have left since the peer was last heard.
 //! That covers a call whose latency matters, and leaves out the messages that pile up for a lost peer. The announcement of a
 //! rendezvous always gets [padding](crate::padding) instead, because we cannot choose how UCX sends it.

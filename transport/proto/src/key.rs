@@ -74,7 +74,7 @@ impl FromStr for ClusterKey {
         if digits.len() != 2 * LEN {
             return Err(bad());
         }
-        for (byte, pair) in key.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in key.iter_mut().zip(digits.as_chunks::<2>().0) {
             let digit = |at: usize| char::from(pair[at]).to_digit(16).ok_or_else(bad);
             *byte = (digit(0)? << 4 | digit(1)?) as u8;
         }

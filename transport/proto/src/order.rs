@@ -340,7 +340,7 @@ mod tests {
                 // Mostly the newest frame completes, so the oldest one is passed as far as possible.
                 let at = if random.u8(..20) == 0 { random.usize(..under_way.len()) } else { under_way.len() - 1 };
                 let number: u32 = under_way.remove(at);
-                if order.pass(first.wrapping_add(number), || number % 7 != 0).unwrap() {
+                if order.pass(first.wrapping_add(number), || !number.is_multiple_of(7)).unwrap() {
                     assert_ne!(number % 7, 0);
                     assert!(order.pass(first.wrapping_add(number), || true).is_err(), "it comes twice");
                     delivered.push(number);

@@ -335,10 +335,10 @@ impl Wait {
 
         let took = now.saturating_duration_since(at);
         self.shares_core = took > SWITCHED;
-        if took > STALLED {
-            if let Some(pause) = self.stalled(took) {
-                return self.give_back(Some(pause));
-            }
+        if took > STALLED
+            && let Some(pause) = self.stalled(took)
+        {
+            return self.give_back(Some(pause));
         }
 
         let is_slice_over = self.recovery.is_extended() && now > run.began + TIME_SLICE;

@@ -135,10 +135,10 @@ impl Core {
         };
         let key = self.new_accepted(&shared);
         self.io.own_endpoint(ep, key, None);
-        if let Some(conn) = self.conns.get_mut(key) {
-            if let State::Opening(opening) = &mut conn.state {
-                opening.accept_cm(ep, client);
-            }
+        if let Some(conn) = self.conns.get_mut(key)
+            && let State::Opening(opening) = &mut conn.state
+        {
+            opening.accept_cm(ep, client);
         }
         self.settle(key, Ok(()));
     }

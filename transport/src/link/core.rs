@@ -248,10 +248,10 @@ impl ConnCore {
     #[inline(always)]
     pub(crate) fn hand_over_head(&mut self, head: Bytes) {
         self.count(head.len() as u64);
-        if let Some(mut list) = self.inbox.as_ref().map(|inbox| inbox.frames.borrow_mut()) {
-            if list.others.is_empty() {
-                return list.heads.push_back(head);
-            }
+        if let Some(mut list) = self.inbox.as_ref().map(|inbox| inbox.frames.borrow_mut())
+            && list.others.is_empty()
+        {
+            return list.heads.push_back(head);
         }
         self.enqueue(head.into());
     }

@@ -254,11 +254,11 @@ impl ShmLink {
     fn land(&mut self, core: &mut ConnCore, io: &mut Io, budget: &mut Budget) -> Result<bool> {
         let Some(Held::Landing(landing)) = &mut self.held else { return Ok(false) };
         let moved = landing.go_on(core, io, &mut self.reader, budget)?;
-        if landing.target.left() == 0 {
-            if let Some(Held::Landing(Landing { target, whose, .. })) = self.held.take() {
-                self.give(core, io, target, whose)?;
-                core.wake_reader();
-            }
+        if landing.target.left() == 0
+            && let Some(Held::Landing(Landing { target, whose, .. })) = self.held.take()
+        {
+            self.give(core, io, target, whose)?;
+            core.wake_reader();
         }
         Ok(moved)
     }

@@ -124,10 +124,10 @@ impl Adapter<'_> {
     /// tokio's reactor is edge-triggered. So its readiness is cleared only before a turn that ends a sleep, because that turn takes
     /// all edges. An edge that arrives later sets it again.
     fn clear_readiness(&self, cx: &mut Context<'_>) -> Result<()> {
-        if self.local.embedded.is_asleep() {
-            if let Poll::Ready(ready) = self.fd.poll_read_ready(cx) {
-                ready.map_err(|e| Error::from_io("tokio's reactor", &e))?.clear_ready();
-            }
+        if self.local.embedded.is_asleep()
+            && let Poll::Ready(ready) = self.fd.poll_read_ready(cx)
+        {
+            ready.map_err(|e| Error::from_io("tokio's reactor", &e))?.clear_ready();
         }
         Ok(())
     }

@@ -69,7 +69,8 @@ impl Budget {
 
     /// Counts an amount if it fits.
     pub(crate) fn take(&'static self, amount: usize) -> Option<Share> {
-        Some(self.count(amount)).filter(|_| !self.is_exceeded())
+        let share = self.count(amount);
+        (!self.is_exceeded()).then_some(share)
     }
 
     pub(crate) fn is_exceeded(&self) -> bool {

@@ -95,7 +95,9 @@ impl Cache {
         let goal = self.bytes.load(Ordering::Relaxed).saturating_sub(size).max(missed / MISSED_FRACTION);
         let large = self.classes.partition_point(|(class, _)| class.size <= SHARED_UP_TO);
         for class in (large..self.classes.len()).map(Class) {
-            while self.bytes.load(Ordering::Relaxed) > goal && self.take(class).is_some() {}
+            while self.bytes.load(Ordering::Relaxed) > goal && self.take(class).is_some() {
+                std::hint::spin_loop()
+            }
         }
     }
 

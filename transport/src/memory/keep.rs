@@ -26,7 +26,7 @@ fn in_pool(bytes: &[u8]) -> Option<Bytes> {
 /// Returns true if a received body of this length must begin on a page, so that the application can use it for `O_DIRECT`.
 #[inline]
 pub(crate) fn is_whole_pages(len: u64) -> bool {
-    len > 0 && len % PAGE as u64 == 0
+    len > 0 && len.is_multiple_of(PAGE as u64)
 }
 
 /// Copies data that may be a whole body, so that [`aligned`] need not copy it again.
@@ -38,7 +38,7 @@ pub(crate) fn copy_of_body(bytes: &[u8]) -> Option<Bytes> {
 /// Returns a received body, or its copy if it must begin on a page and does not.
 #[inline]
 pub(crate) fn aligned(body: Bytes) -> Bytes {
-    if is_whole_pages(body.len() as u64) && body.as_ptr().addr() % PAGE != 0 {
+    if is_whole_pages(body.len() as u64) && !body.as_ptr().addr().is_multiple_of(PAGE) {
         return in_pool(&body).unwrap_or(body);
     }
     body

@@ -128,7 +128,7 @@ impl Quota {
     /// Replaces `old` bytes of a silent peer by as many of the `new` ones as fit into their bound. Returns that number.
     pub(super) fn set_aside(&self, old: u64, new: u64) -> u64 {
         let mut granted = 0;
-        let _ = self.aside.fetch_update(Relaxed, Relaxed, |all| {
+        let _ = self.aside.try_update(Relaxed, Relaxed, |all| {
             granted = new.min(self.limit(Purpose::Receive) - (all - old));
             Some(all - old + granted)
         });
@@ -143,7 +143,7 @@ impl Quota {
     pub(super) fn charge(&self, bytes: u64, purpose: Purpose) -> Option<Charge> {
         let fits = |sum: &u64| bytes <= self.limit(purpose) && *sum <= self.ceiling(purpose);
         let add = |in_use: u64| in_use.checked_add(bytes).filter(fits);
-        self.in_use[purpose as usize].fetch_update(Relaxed, Relaxed, add).ok()?;
+        self.in_use[purpose as usize].try_update(Relaxed, Relaxed, add).ok()?;
         if purpose == Purpose::Receive && (1..=bytes).contains(&self.wanted.load(Relaxed)) {
             self.wanted.store(0, Relaxed);
         }

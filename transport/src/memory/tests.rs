@@ -199,7 +199,7 @@ impl Drop for Pinned {
 
 impl Registrar for Device {
     fn register(&self, _: std::ptr::NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
-        self.pinned.fetch_update(SeqCst, SeqCst, |pinned| (pinned < 2).then_some(pinned + 1)).ok()?;
+        self.pinned.try_update(SeqCst, SeqCst, |pinned| (pinned < 2).then_some(pinned + 1)).ok()?;
         self.registrations.fetch_add(1, SeqCst);
         Some(Box::new(Pinned(self.pinned.clone())))
     }

@@ -161,6 +161,7 @@ mod tests {
     #[test]
     fn tasks_that_have_given_up_do_not_strand_the_one_behind_them() {
         struct Gone;
+        #[expect(clippy::manual_noop_waker, reason = "each task needs a waker of its own")]
         impl Wake for Gone {
             fn wake(self: Arc<Self>) {}
         }

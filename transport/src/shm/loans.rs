@@ -321,7 +321,7 @@ impl Shared {
     /// Returns true if they are a body that must be copied in order to begin on a page. Constant bytes are read where they are.
     pub(crate) fn is_misaligned(&self) -> bool {
         let is_constant = self.is_mapped() && self.loan.memory().is_constant();
-        keep::is_whole_pages(self.len as u64) && self.at % PAGE != 0 && !is_constant
+        keep::is_whole_pages(self.len as u64) && !self.at.is_multiple_of(PAGE) && !is_constant
     }
 
     /// Copies the bytes to the beginning of `into`.

@@ -142,7 +142,7 @@ pub(crate) fn check_notes(input: &[u8]) -> Option<usize> {
     let body = Body::Segments([100..100, 100..5000, 5000..LEN].map(|range| WHOLE.slice(range)).into());
     let frame = Unshared::new(WHOLE.slice(..100), &body).ok()?;
     let (mut arriving, mut next) = (Arriving::default(), 0);
-    for bytes in input.chunks_exact(NOTE) {
+    for bytes in input.as_chunks::<NOTE>().0 {
         let note = Note::decode(bytes.first_chunk()?)?;
         assert_eq!(Note::decode(&note.encode()), Some(note));
         match note {

@@ -195,7 +195,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
 
     fn note(&mut self, written: u64) -> Result<()> {
         let ahead = written.wrapping_sub(self.next);
-        if written < self.written || ahead > M::RING as u64 || ahead % WORD != 0 {
+        if written < self.written || ahead > M::RING as u64 || !ahead.is_multiple_of(WORD) {
             return Err(violation("counts what it writes into the ring wrongly"));
         }
         self.written = written;

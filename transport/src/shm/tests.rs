@@ -152,7 +152,7 @@ fn frame(number: u64, head: usize, body: usize) -> Frame {
     static PATTERN: LazyLock<Bytes> = LazyLock::new(|| (0..3_u32 << 20).map(|at| (at * 7 + at / 251) as u8).collect());
     let start = number as usize * 31 % (1 << 18);
     let (head, body) = (PATTERN.slice(start..start + head), PATTERN.slice(start + head..start + head + body));
-    if number % 3 == 0 {
+    if number.is_multiple_of(3) {
         let middle = body.len() / 2;
         return Frame::new(head, vec![body.slice(..middle), body.slice(middle..)]);
     }

@@ -56,24 +56,24 @@ pub(super) unsafe extern "C" fn on_message(
     let from = (param.recv_attr & u64::from(sys::UCP_AM_RECV_ATTR_FIELD_REPLY_EP) != 0)
         .then(|| core.endpoints.borrow().find(param.reply_ep))
         .flatten();
-    if announced {
-        if let Some(desc) = NonNull::new(data.cast::<u8>()) {
-            core.announced.set(core.announced.get() + 1);
-            // SAFETY: an announcement's descriptor, and we answer INPROGRESS.
-            let rndv = unsafe { Rendezvous::new(desc, length, core.returns.clone()) };
-            core.push(Item::Announced { header, rndv, from });
-            return ucs_status_t::UCS_INPROGRESS;
-        }
+    if announced && let Some(desc) = NonNull::new(data.cast::<u8>()) {
+        core.announced.set(core.announced.get() + 1);
+        // SAFETY: an announcement's descriptor, and we answer INPROGRESS.
+        let rndv = unsafe { Rendezvous::new(desc, length, core.returns.clone()) };
+        core.push(Item::Announced { header, rndv, from });
+        return ucs_status_t::UCS_INPROGRESS;
     }
     let lendable = param.recv_attr & u64::from(sys::UCP_AM_RECV_ATTR_FLAG_DATA) != 0;
-    if lendable && length > COPY_MAX && may_lend(core, length) {
-        if let Some(data) = NonNull::new(data.cast::<u8>()) {
-            core.lent.set(core.lent.get() + 1);
-            // SAFETY: FLAG_DATA is set and we answer INPROGRESS.
-            let lent = unsafe { Lent::new(data, length, core.returns.clone()) };
-            core.push(Item::Message { header, data: Bytes::from_owner(lent), from });
-            return ucs_status_t::UCS_INPROGRESS;
-        }
+    if lendable
+        && length > COPY_MAX
+        && may_lend(core, length)
+        && let Some(data) = NonNull::new(data.cast::<u8>())
+    {
+        core.lent.set(core.lent.get() + 1);
+        // SAFETY: FLAG_DATA is set and we answer INPROGRESS.
+        let lent = unsafe { Lent::new(data, length, core.returns.clone()) };
+        core.push(Item::Message { header, data: Bytes::from_owner(lent), from });
+        return ucs_status_t::UCS_INPROGRESS;
     }
     // The pointer may be unaligned, so its bytes are only copied.
     // SAFETY: valid inside this call, by UCX's contract.

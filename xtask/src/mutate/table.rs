@@ -213,7 +213,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         file: "transport/src/ucx/endpoint/proof.rs",
         from: "may_mix_lanes && slot.settling.get() > 0",
         to: "may_mix_lanes && slot.settling.get() > 100",
-        test: "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc_and",
+        test: "cargo xtask card cargo test --workspace --lib -- --ignored arrivals_over_rc_and",
     },
     Mutation {
         name: "early-repeat",

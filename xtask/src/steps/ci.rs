@@ -40,10 +40,8 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "no-ucx",
         about: "the examples in the documentation with UCX switched off; in the long form, also the unit tests",
-        lines: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src"],
-        long_adds: &[
-            "UCRPC_UCX_LIBRARY=none cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- --skip=ucx::",
-        ],
+        lines: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src ucx-sys/src"],
+        long_adds: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
         ..STEP
     },
     Step {
@@ -75,7 +73,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "connections between processes of different users",
         needs: &[UCX, ROOT],
         lines: &[
-            "cargo test --workspace --exclude 'released*' --lib -- --ignored another_user_is_refused_or_copied_from",
+            "cargo test --workspace --lib -- --ignored another_user_is_refused_or_copied_from",
             "cargo test --workspace --test two_process -- --ignored root/",
         ],
         ..STEP
@@ -88,7 +86,7 @@ pub(super) const STEPS: &[Step] = &[
             "cargo xtask card cargo test --workspace --test verbs -- --skip=late/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card \
              cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) late/",
-            "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc",
+            "cargo xtask card cargo test --workspace --lib -- --ignored arrivals_over_rc",
             "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored --skip=slow::",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
@@ -101,7 +99,7 @@ pub(super) const STEPS: &[Step] = &[
         ],
         long: Long::Runs(&[
             "cargo xtask card cargo test --workspace --test verbs",
-            "cargo xtask card cargo test --workspace --exclude 'released*' --lib -- --ignored arrivals_over_rc",
+            "cargo xtask card cargo test --workspace --lib -- --ignored arrivals_over_rc",
             "cargo test --workspace --test demo -- --ignored",
             "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test fabric -- --ignored",
             "UCRPC_LONG=1 cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test tonic",
@@ -186,7 +184,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "cluster",
         about: "channels follow real name services while servers die, hang and return, and keep UCX with a slow server",
         needs: &[PIP, CURL, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NFTABLES, NAMESPACES],
-        // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (sys/bindings.md).
+        // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (ucx-sys/bindings.md).
         lines: &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
                   cargo test --workspace --test rpc -- --ignored cluster/ --skip=/real_",

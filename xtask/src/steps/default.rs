@@ -13,16 +13,14 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "build",
         about: "the libraries and the tests of this tier build",
-        lines: &[
-            "cargo test --workspace --exclude 'released*' --lib --test contract --test rpc --test manual --no-run",
-        ],
+        lines: &["cargo test --workspace --lib --test contract --test rpc --test manual --no-run"],
         ..STEP
     },
     Step {
         name: "unit",
         about: "the unit tests of the libraries",
         // The exhaustive tests take half a minute in a debug build, so the step `optimized` runs them.
-        lines: &["cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- --skip=ucx:: \
+        lines: &["cargo test --workspace --lib --no-fail-fast -- --skip=ucx:: \
                   --skip=_whatever_happens --skip=no_sequence_of"],
         long_adds: &[PROGRAMS_UNIT_TESTS],
         ..STEP
@@ -30,10 +28,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "doctests",
         about: "the examples in the API documentation and in the manual",
-        lines: &[
-            "cargo test --workspace --exclude 'released*' --doc --no-fail-fast",
-            "cargo test --workspace --test manual",
-        ],
+        lines: &["cargo test --workspace --doc --no-fail-fast", "cargo test --workspace --test manual"],
         ..STEP
     },
     Step {
@@ -49,7 +44,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the unit tests of UCX, and the RPC suite over its shared-memory lane; in the long form, also the contract",
         needs: &[ANY_UCX],
         lines: &[
-            "cargo test --workspace --exclude 'released*' --lib --no-fail-fast -- ucx::",
+            "cargo test --workspace --lib --no-fail-fast -- ucx::",
             "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
         long_adds: &["UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract"],

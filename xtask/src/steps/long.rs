@@ -259,7 +259,7 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_LONG=1 UCRPC_SOAK_SECONDS=${UCRPC_SOAK_SECONDS:-60} cargo test --release -p ucrpc --test contract -- \
              --test-threads=1 a_soak_of",
             "UCRPC_LONG=1 UCRPC_BACKENDS=-ucx-tcp UCRPC_CYCLES=10000 cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
-            // Over its TCP, Debian's UCX 1.13 now and then crashes on so many short connections (sys/bindings.md).
+            // Over its TCP, Debian's UCX 1.13 now and then crashes on so many short connections (ucx-sys/bindings.md).
             "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp UCRPC_CYCLES=10000 \
              cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",

@@ -51,7 +51,7 @@ impl Pauses {
 
     /// A line for each pause.
     pub(super) fn read(&self, log: &Path) -> io::Result<Vec<String>> {
-        let describe = |record: &[u8]| {
+        let describe = |record: &[u8; RECORD]| {
             let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| record[at + byte]));
             let (process, site) = (word(0), self.sites.get(&word(4).into())?);
             let [at, length] = [word(8), word(12)].map(|micros| f64::from(micros) / 1000.0);
@@ -59,7 +59,7 @@ impl Pauses {
             Some(format!("{process} {thread} at {at:7.1} ms for {length:5.1} ms in {site}"))
         };
         let log = fs::read(log)?;
-        Ok(log.chunks_exact(RECORD).take_while(|record| record[..4] != [0; 4]).filter_map(describe).collect())
+        Ok(log.as_chunks().0.iter().take_while(|record| record[..4] != [0; 4]).filter_map(describe).collect())
     }
 }
 

@@ -209,7 +209,7 @@ fn lock(folder: &Path) -> std::fs::File {
 /// Three nodes of format 1 that were killed with an open volume. They have checkpoints, a purged log, a received image, changed members and
 /// every kind of entry. The members' addresses are stored, so the ports 17401 to 17404 of 127.38.0.1 must be free.
 pub async fn the_released_directory_opens_whole() {
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-1");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/stored/ucblk-1");
     let _lock = lock(&released);
     let mut bed = Bed::new("tcp", "");
     bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
@@ -231,7 +231,7 @@ pub async fn the_released_directory_opens_whole() {
 /// place. Those of 768573b6 have CRCs, and later ones hashes. Of b3e077ae, the last node has stopped in order.
 /// The ports 17400 to 17402 of `host` must be free.
 pub async fn the_directory_with_checksums_opens_whole(release: &str, host: &str) {
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/released/ucblk-{release}"));
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../tests/stored/ucblk-{release}"));
     let _lock = lock(&released);
     let mut bed = Bed::new("tcp", "--election-timeout 1000");
     let expected = std::fs::read_to_string(released.join("cksum")).unwrap();

@@ -490,7 +490,7 @@ impl<T> Choice<T> {
                 load.latency.set(median + (latency - median) * stays);
             }
             // A timed attempt may never end. Another one is timed then.
-            let _ = load.timing.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(ticks)));
+            let _ = load.timing.try_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(ticks)));
             load.quiet.store(quiet.saturating_add(ticks), Relaxed);
         }
     }

@@ -24,7 +24,7 @@ impl Counter {
     pub(super) fn add_with(&self, amount: impl Fn(u64) -> Option<u64>) -> Result<u64, u64> {
         let value = |word| word & !HAS_WAITERS;
         let update = |word| Some(word + amount(value(word))?);
-        self.word.fetch_update(AcqRel, Acquire, update).map(value).map_err(value)
+        self.word.try_update(AcqRel, Acquire, update).map(value).map_err(value)
     }
 
     /// Subtracts an amount, which may be zero, and lets all waiters check again.

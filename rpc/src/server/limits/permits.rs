@@ -82,7 +82,7 @@ impl<const SHARDS: usize> Permits<SHARDS> {
     pub(super) fn take_spare(&self, shard: usize, wanted: Load) -> Result<u64, u64> {
         let word = wanted.word();
         let take = |spare: u64| (spare as i64 >= word as i64 && spare % CALL >= wanted.bytes).then(|| spare - word);
-        self.spare[shard].fetch_update(AcqRel, Acquire, take)
+        self.spare[shard].try_update(AcqRel, Acquire, take)
     }
 
     /// Returns permits, which may be none. That lets all waiters check again, unless an open shard keeps them.
@@ -90,7 +90,7 @@ impl<const SHARDS: usize> Permits<SHARDS> {
     pub(super) fn give(&self, shard: Option<usize>, permits: Load) {
         let word = permits.word();
         let keep = |spare| (spare != CLOSED).then(|| spare + word);
-        if shard.is_none_or(|shard| self.spare[shard].fetch_update(AcqRel, Acquire, keep).is_err()) {
+        if shard.is_none_or(|shard| self.spare[shard].try_update(AcqRel, Acquire, keep).is_err()) {
             self.granted.sub(word);
         }
     }

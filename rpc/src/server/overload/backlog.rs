@@ -96,7 +96,7 @@ impl Work {
         self.samples += 1;
         self.sampled += worked;
         let forgets = self.samples >= MAX_SAMPLES || (self.samples >= MIN_SAMPLES && self.sampled >= MEMORY);
-        if forgets && self.samples % 2 == 0 {
+        if forgets && self.samples.is_multiple_of(2) {
             self.samples /= 2;
             self.sampled /= 2;
         }

@@ -70,7 +70,7 @@ impl World {
         let mut rng = Rng::with_seed(seed);
         let windows = [(); 2].map(|()| Credit { messages: rng.u32(1..=16), bytes: rng.u64(1..=1024) });
         // Every second run crosses the wrap of the frame numbers.
-        let first_seq = if seed % 2 == 0 { 0 } else { u32::MAX - (seed / 2 % 8) as u32 };
+        let first_seq = if seed.is_multiple_of(2) { 0 } else { u32::MAX - (seed / 2 % 8) as u32 };
         let sides = [0, 1].map(|me| {
             config.recv_window_frames = windows[me].messages;
             let mut connection = Connection::new(config, start);

@@ -193,11 +193,11 @@ fn decode_hints(value: &[u8], ports: &mut Ports) -> Result<(), HelloError> {
 }
 
 fn decode_rails(value: &[u8]) -> Result<Vec<Rail>, HelloError> {
-    let pairs = value.chunks_exact(2);
-    if pairs.len() > MAX_PORTS || !pairs.remainder().is_empty() {
+    let (pairs, rest) = value.as_chunks();
+    if pairs.len() > MAX_PORTS || !rest.is_empty() {
         return Err(HelloError::FieldLength { field: field::RAILS, len: value.len() });
     }
-    Ok(pairs.map(|pair| Rail { client: pair[0].into(), server: pair[1].into() }).collect())
+    Ok(pairs.iter().map(|&[client, server]| Rail { client: client.into(), server: server.into() }).collect())
 }
 
 /// For fuzzing: decodes a message, and ranks the paths if it has ports. Returns whether it is valid.

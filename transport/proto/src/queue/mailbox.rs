@@ -57,7 +57,7 @@ impl<T> Cells<T> {
         // SAFETY: the cells live until the sender has set `SENT` or seen `CLOSED`, and it does not use the state after that.
         let state = unsafe { &(*this.as_ptr()).state };
         let step = |now| (now != CLOSED).then_some(if now == WAITING { WAKING } else { next });
-        if state.fetch_update(AcqRel, Acquire, step).map_err(|_| None)? != WAITING {
+        if state.try_update(AcqRel, Acquire, step).map_err(|_| None)? != WAITING {
             return Ok(None);
         }
         // SAFETY: the state is `WAKING` or `CLOSED`. In both, the cells live and the waker belongs to the sender.

@@ -262,7 +262,7 @@ impl Side {
     /// Every fourth frame keeps its order on a concurrent server too, as a stream's would.
     fn deliver(&mut self, seq: u32, quota: u64) {
         let mut next = Some((seq, quota));
-        if !self.order.pass(seq, || self.pacing.is_some() && seq % 4 > 0).unwrap() {
+        if !self.order.pass(seq, || self.pacing.is_some() && !seq.is_multiple_of(4)).unwrap() {
             self.order.insert(seq, (seq, quota)).unwrap();
             next = self.order.pop();
         }

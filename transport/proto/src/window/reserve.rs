@@ -108,7 +108,7 @@ impl Account {
 /// Adds as many of `count` units to `used` as `limit` allows, and returns their number.
 fn take(used: &AtomicU64, limit: u64, count: u64, unit: u64) -> u64 {
     let mut taken = 0;
-    let _ = used.fetch_update(Relaxed, Relaxed, |used| {
+    let _ = used.try_update(Relaxed, Relaxed, |used| {
         taken = count.min((limit - used) / unit);
         Some(used + taken * unit)
     });

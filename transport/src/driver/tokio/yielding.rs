@@ -76,7 +76,7 @@ impl LoneYield {
         let is_due = now >= self.full_yield_at.load(Relaxed) || yields >= MAX_YIELDS;
 
         self.yields.store(if is_due { 0 } else { yields }, Relaxed);
-        if is_due || yields % EVENT_INTERVAL == 0 {
+        if is_due || yields.is_multiple_of(EVENT_INTERVAL) {
             self.full_yield_at.store(now + FULL_YIELD_EVERY_US, Relaxed);
         }
         is_due

@@ -27,7 +27,7 @@ pub(super) fn recount(ours: usize) {
     let now = clock_gettime(ClockId::Monotonic);
     let now = now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000;
     let claim = |due| (due <= now).then_some(now + SHORTEST_PAUSE);
-    if DUE.fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
+    if DUE.try_update(Ordering::Relaxed, Ordering::Relaxed, claim).is_err() {
         return;
     }
     // Without a descriptor, or without /proc, the last result stays.

@@ -15,7 +15,7 @@ struct Card {
 impl Registrar for Card {
     fn register(&self, _: std::ptr::NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
         assert_ne!(std::thread::current().id(), self.dispatcher);
-        self.pinned.fetch_update(SeqCst, SeqCst, |pinned| (pinned < self.most).then_some(pinned + 1)).ok()?;
+        self.pinned.try_update(SeqCst, SeqCst, |pinned| (pinned < self.most).then_some(pinned + 1)).ok()?;
         Some(Box::new(Pinned(self.pinned.clone())))
     }
 

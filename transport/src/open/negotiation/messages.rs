@@ -61,10 +61,8 @@ impl Negotiation {
                 return self.on_rails_bytes(cx);
             }
             let expects_hello = !cx.dials() && matches!(self.stage, Stage::Greeting);
-            if expects_hello {
-                if let Some(next) = self.on_first_bytes(cx)? {
-                    return Ok(next);
-                }
+            if expects_hello && let Some(next) = self.on_first_bytes(cx)? {
+                return Ok(next);
             }
             if matches!(self.stage, Stage::Challenged(_)) && cx.io.in_doubt && cx.io.is_unclear() {
                 return self.wait(cx);

@@ -125,10 +125,10 @@ fn every_lent_buffer_comes_back_once_whoever_drops_it() {
         one.writer.publish();
         let received = other.next().expect("it was published");
         for part in [received.head, received.body] {
-            if let Payload::There(shared) = part {
-                if let Ok(bytes) = shared.lend() {
-                    send.send(bytes).expect("a thread");
-                }
+            if let Payload::There(shared) = part
+                && let Ok(bytes) = shared.lend()
+            {
+                send.send(bytes).expect("a thread");
             }
         }
     }

@@ -14,7 +14,7 @@ struct Model {
 
 fn one_thread(seed: u64) {
     let mut random = Random(seed);
-    let mut ends = pair_with(seed % 2 == 0);
+    let mut ends = pair_with(seed.is_multiple_of(2));
     let mut models = [Model::default(), Model::default()];
     for _ in 0..400 {
         let from = random.below(2);

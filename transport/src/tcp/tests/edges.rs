@@ -72,7 +72,7 @@ fn data_with_the_end(pair: (Stream, impl Peer)) {
 
 fn a_stream_of_frames(pair: (Stream, impl Peer), count: usize) {
     let (ours, mut theirs) = pair;
-    let size = |i: usize| if i % 17 == 0 { 16_384 + i % 70_000 } else { i % 200 };
+    let size = |i: usize| if i.is_multiple_of(17) { 16_384 + i % 70_000 } else { i % 200 };
     let sender = thread::spawn(move || {
         for i in 0..count {
             let wire = frame(i, i % 50, size(i)).on_wire();

@@ -97,19 +97,19 @@ pub(super) fn killed_peer() {
                 other => panic!("unexpected: {other:?}"),
             }
         }
-        if failed > 0 {
-            if let Some(rndv) = last.take() {
-                // A fetch from a dead peer fails, either now or with an event.
-                match group.workers[0].fetch(rndv, target(4 << 20), UNFETCHED + 1) {
-                    Ok(()) => {}
-                    Err((error, buf)) => {
-                        println!("refused: {error}");
-                        assert_eq!(buf.len(), 4 << 20);
-                        ends.note(UNFETCHED + 1, true);
-                    }
+        if failed > 0
+            && let Some(rndv) = last.take()
+        {
+            // A fetch from a dead peer fails, either now or with an event.
+            match group.workers[0].fetch(rndv, target(4 << 20), UNFETCHED + 1) {
+                Ok(()) => {}
+                Err((error, buf)) => {
+                    println!("refused: {error}");
+                    assert_eq!(buf.len(), 4 << 20);
+                    ends.note(UNFETCHED + 1, true);
                 }
-                after_failure.push(group.workers[0].send_copy(ep, b"late", [b"", b""], 7).expect_err("it has failed"));
             }
+            after_failure.push(group.workers[0].send_copy(ep, b"late", [b"", b""], 7).expect_err("it has failed"));
         }
     }
     tokens.push(UNFETCHED + 1);

@@ -9,7 +9,7 @@ use std::{
 use super::{Counters, Worker};
 
 /// How long a worker that ends waits for peers that do not read, before it resets their sockets. With 50 and with 250 ms
-/// it also hit peers that were only late, and UCX 1.13.1 with assertions aborted (`sys/bindings.md`).
+/// it also hit peers that were only late, and UCX 1.13.1 with assertions aborted (`ucx-sys/bindings.md`).
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Minimum time that a worker waits for its operations after resetting sockets. They end within microseconds.

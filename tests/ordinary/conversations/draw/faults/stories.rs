@@ -178,7 +178,7 @@ impl Draft<'_> {
     fn pages(&mut self) {
         let is_tcp = self.carrier == Carrier::Tcp;
         self.is_concurrent = is_tcp || self.dice.draw(chance(0.5));
-        self.settings.is_on_demand = self.variant % 2 == 0;
+        self.settings.is_on_demand = self.variant.is_multiple_of(2);
         self.round.script.repeatable_every = self.dice.pick(&[0, 2]);
         self.round.delays.side = Delay { up: 1, down: 1 };
 
@@ -217,7 +217,7 @@ impl Draft<'_> {
     fn small_pool(&mut self) {
         self.is_concurrent = true;
         self.settings.pool = Some(MIB);
-        let is_blocking = self.variant % 2 == 0;
+        let is_blocking = self.variant.is_multiple_of(2);
         if is_blocking {
             self.settings.blocking = Some(16);
             self.settings.limit = Some(Limit::Calls(4));

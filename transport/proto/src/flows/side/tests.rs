@@ -152,7 +152,7 @@ impl Pair {
                     Frame::Keepalive => end.side.on_keepalive_sent(),
                     _ => end.side.on_sent(LEN, frame.range().is_some(), end.side.repeats().then_some(frame)),
                 }
-                peer.on_side.extend(Some(frame).filter(|_| !self.is_cut));
+                peer.on_side.extend((!self.is_cut).then_some(frame));
                 self.has_lost_frames |= self.is_cut && frame != Frame::Keepalive;
             }
             Stop => _ = end.side.stop(&mut end.unsent),

@@ -162,7 +162,7 @@ fn call(handover: &Arc<Handover<Model>>, bit: u8, kind: Caller) {
         return;
     }
     let waker = Waker::from(Arc::new(CallerWaker(world.clone(), bit)));
-    let waiter = handover.enter(Some(&waker).filter(|_| may_lead));
+    let waiter = handover.enter(may_lead.then_some(&waker));
     if kind == Caller::Cancelled {
         return;
     }

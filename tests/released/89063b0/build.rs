@@ -1,5 +1,0 @@
-//! Generates the service of these programs with today's generator.
-
-fn main() -> std::io::Result<()> {
-    ucrpc_build::configure().compile(&["proto/jobs.proto"], &["proto"])
-}

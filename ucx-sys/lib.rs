@@ -1,3 +1,0 @@
-//! `ucrpc-ucx-sys` under its other name.
-
-pub use ::ucx_sys::*;
