@@ -1,4 +1,4 @@
-//! Reads the arrays that a Python program sends, and answers with an array: `docs/wire-format.md` describes their layout.
+//! Reads the arrays that a Python program sends, and answers with an array: `docs/internals/wire-format.md` describes their layout.
 //!
 //! `cargo run --example arrays -- auto://127.0.0.1:8000` serves, and then in Python:
 //!

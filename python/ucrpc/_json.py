@@ -1,4 +1,4 @@
-"""Values as JSON, with their arrays beside it. `docs/wire-format.md` defines the format."""
+"""Values as JSON, with their arrays beside it. `docs/internals/wire-format.md` defines the format."""
 
 import collections
 import json

@@ -1,4 +1,4 @@
-"""The description of the arrays in an attachment. `docs/wire-format.md` defines it."""
+"""The description of the arrays in an attachment. `docs/internals/wire-format.md` defines it."""
 
 import functools
 import json

@@ -1,6 +1,6 @@
 """A message with its arrays as a whole stream, so that neither side holds a copy of them.
 
-`docs/wire-format.md` defines the format. `_binding.py` calls in this way, and `_served_pieces.py` serves.
+`docs/internals/wire-format.md` defines the format. `_binding.py` calls in this way, and `_served_pieces.py` serves.
 
 These calls have a method of their own, so a server that does not know them refuses the call before any handler runs.
 They change retries and keep the handler's thread, so only typed services and a `max_message` of 2 GiB or more use

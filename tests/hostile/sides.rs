@@ -1,4 +1,4 @@
-//! Peers that guess, replay and hoard the tokens of side connections. Their messages are written from `docs/wire-format.md`.
+//! Peers that guess, replay and hoard the tokens of side connections. Their messages are written from `docs/internals/wire-format.md`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! The pieces in which HTTP requests and responses travel, without I/O. `docs/wire-format.md` describes the bytes.
+//! The pieces in which HTTP requests and responses travel, without I/O. `docs/internals/wire-format.md` describes the bytes.
 
 pub(crate) mod check;
 mod head;

@@ -1,4 +1,4 @@
-//! The frames with which two ends of tonic's tunnel control their connection. `docs/wire-format.md` describes them.
+//! The frames with which two ends of tonic's tunnel control their connection. `docs/internals/wire-format.md` describes them.
 //!
 //! Each has one number, and names no source. So an earlier release ignores it, and does not answer.
 

@@ -22,7 +22,7 @@ use crate::config::Lanes;
 pub const MAGIC: [u8; 4] = *b"UCRP";
 
 /// The major version of the hello. It stays: the first releases close a connection that begins with another one, without
-/// a word. What is new is an optional field or a supported feature, as `docs/wire-format.md` says.
+/// a word. What is new is an optional field or a supported feature, as `docs/internals/wire-format.md` says.
 pub const MAJOR: u8 = 1;
 
 /// The minor version, which receivers ignore.

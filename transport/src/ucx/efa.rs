@@ -1,4 +1,4 @@
-//! Keeps UCX from choosing the ports of Amazon's EFA by itself. `docs/decisions.md` has the reasons.
+//! Keeps UCX from choosing the ports of Amazon's EFA by itself. `docs/internals/decisions.md` has the reasons.
 
 use std::path::Path;
 

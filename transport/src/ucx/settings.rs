@@ -55,7 +55,7 @@ pub(super) fn modify(values: &mut Values, changes: &Values) {
 /// What a context tells its peers about its settings.
 #[derive(Debug)]
 pub(super) struct Agreement {
-    /// The text that `docs/wire-format.md` describes.
+    /// The text that `docs/internals/wire-format.md` describes.
     pub(super) text: String,
     /// The hash that the releases compare. Equal settings have equal hashes on any machine and in any build.
     pub(super) fingerprint: u64,
