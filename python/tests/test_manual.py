@@ -16,6 +16,13 @@ def blocks(page: str, language: str) -> list[str]:
     return found
 
 
+def test_the_program_of_the_readme_prints_what_it_says(tmp_path: Path) -> None:
+    [program] = blocks("README.md", "python")
+    (tmp_path / "program.py").write_text(program)
+    result = run(sys.executable, "-W", "error", "program.py", cwd=tmp_path)
+    assert (result.stdout, result.stderr) == (program.rpartition("# ")[2], "")
+
+
 @pytest.mark.parametrize("program", blocks("docs/python.md", "python"), ids=lambda program: str(len(program)))
 def test_the_programs_of_the_manual_run(program: str, tmp_path: Path) -> None:
     if "store_rpc" in program:
