@@ -4,7 +4,6 @@
 //! Start `etcd`, and run `cargo run --example metadata -- 'etcd://127.0.0.1:2379/example/metadata?leader'`.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -106,7 +105,7 @@ impl Node {
         result
     }
 
-    async fn lead(&self, election: &mut Election, address: &str) -> Result<Infallible, Error> {
+    async fn lead(&self, election: &mut Election, address: &str) -> Result<!, Error> {
         loop {
             let leadership = election.campaign(address).await?;
             let token = leadership.token();

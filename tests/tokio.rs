@@ -320,7 +320,7 @@ fn a_multi_thread_runtime_uses_a_spawned_dispatcher() {
         assert!(timeout.is_err(), "nobody sends");
         server.shutdown();
         let end = connection.recv().await.unwrap_err();
-        assert!(matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed), "{end}");
+        std::assert_matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed, "{end}");
     });
     drop(listener);
     check(&client);

@@ -38,7 +38,7 @@ fn pair(text: &str) -> Result<(String, String), String> {
 
 /// The content of a text file. Windows may put a mark before it, which says only that the text is UTF-8.
 pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
-    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
+    text.trim_prefix("\u{feff}".as_bytes())
 }
 
 /// A name without its login and its query, which may have a password or a token.

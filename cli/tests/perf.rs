@@ -310,7 +310,7 @@ fn a_server_that_closes_the_connection_is_not_measured() {
         drop(other.accept());
     });
     let output = run(&["perf", "client", "--addr", &address, "--timeout", "2"]);
-    assert!(matches!(output.status.code(), Some(3 | 4)), "{}: {}", output.status, stderr(&output));
+    std::assert_matches!(output.status.code(), Some(3 | 4), "{}: {}", output.status, stderr(&output));
     thread.join().expect("it ends");
 }
 

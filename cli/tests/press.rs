@@ -106,7 +106,7 @@ fn ctrl_c_prints_the_figures_so_far() {
         ctrl_c(&child);
         let output = finish(child);
         // On a busy machine it says that it could not make all calls that were due.
-        assert!(matches!(output.status.code(), Some(0 | 6)), "{}", stderr(&output));
+        std::assert_matches!(output.status.code(), Some(0 | 6), "{}", stderr(&output));
         let summary: &serde_json::Value = &serde_json::from_str(&stdout(&output)).expect("one line of JSON");
         let (count, seconds) = (number(summary, "count"), number(summary, "seconds"));
         assert!(count > 0.0 && seconds < 50.0, "{summary}");

@@ -36,7 +36,7 @@ const BURST: usize = 32;
 /// Whether these are the headers of gRPC with protobuf.
 pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
     let rest = headers.get(CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(GRPC.as_bytes()));
-    rest.is_some_and(|rest| matches!(rest.strip_prefix(b"+proto").unwrap_or(rest), [] | [b';', ..]))
+    rest.is_some_and(|rest| matches!(rest.trim_prefix(b"+proto"), [] | [b';', ..]))
 }
 
 /// Lets other tasks run after each [`BURST`] of messages.

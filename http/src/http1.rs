@@ -5,7 +5,6 @@ mod call;
 
 use std::{
     cell::Cell,
-    convert::Infallible,
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
@@ -41,7 +40,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
         self.has_asked.set(true);
         let (mut response, closes) = self.route(request).await;
         if closes || self.is_leaving.get() {

@@ -46,7 +46,7 @@ pub(crate) fn tag(metadata: &Value) -> String {
 
 /// As [`Endpoint::parse`], but a tag that is a number is no weight. It may be a shard, a version or a date.
 pub(crate) fn labelled(address: &str, tag: &str) -> Result<Endpoint> {
-    let digits = tag.trim().strip_prefix('-').unwrap_or(tag.trim());
+    let digits = tag.trim().trim_prefix('-');
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Endpoint::parse(address, tag);
     }

@@ -1,6 +1,5 @@
 //! Which dispatchers channels and servers use.
 
-use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -173,7 +172,7 @@ struct Additional {
 
 fn additional_dispatchers() -> Arc<Mutex<Vec<Additional>>> {
     static SHARED: Shared<Arc<Mutex<Vec<Additional>>>> = Shared::new(Mutex::default);
-    let Ok(all) = of_this_process(&SHARED, || Ok::<_, Infallible>(Arc::default()));
+    let Ok(all) = of_this_process(&SHARED, || Ok::<_, !>(Arc::default()));
     all
 }
 

@@ -45,7 +45,7 @@ fn nothing_is_allocated_above_the_limits() {
     for (how, bomb) in bombs {
         let bomb = Bytes::from(bomb);
         let (result, peak) = peak(|| how.decompress(bomb.clone(), LIMIT));
-        assert!(matches!(result, Err(DecompressError::TooLong { limit: LIMIT })), "{how:?}: {result:?}");
+        std::assert_matches!(result, Err(DecompressError::TooLong { limit: LIMIT }), "{how:?}: {result:?}");
         // While a buffer grows, its former half exists, too.
         assert!(peak <= LIMIT + LIMIT / 2 + STATE, "{how:?} took {peak} bytes");
         // If the limit allows the message, it is decompressed.
@@ -63,7 +63,7 @@ fn nothing_is_allocated_above_the_limits() {
     for (how, claim) in claims {
         let claim = Bytes::from(hex(claim));
         let (result, peak) = peak(|| how.decompress(claim, LIMIT));
-        assert!(matches!(result, Err(DecompressError::Corrupt(_))), "{how:?}: {result:?}");
+        std::assert_matches!(result, Err(DecompressError::Corrupt(_)), "{how:?}: {result:?}");
         assert!(peak < 1000, "{how:?} took {peak} bytes");
     }
     // Gzip ends with the length. This one claims less than it has.

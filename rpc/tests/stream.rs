@@ -90,7 +90,7 @@ fn the_window_stops_a_writer_until_feedback() {
     // The last message may exceed the window, by any length.
     deliver(&mut client, &mut server, message(99));
     deliver(&mut client, &mut server, message(250));
-    assert!(matches!(client.write(message(1)), Err(WriteError::Full(_))));
+    std::assert_matches!(client.write(message(1)), Err(WriteError::Full(_)));
     server.consume(70);
     assert!(server.poll_feedback().is_some(), "a step is reported before the reader is idle");
 }
@@ -102,7 +102,7 @@ fn longer_messages_need_one_setting() {
     let (mut client, mut server) = pair(longer, longer);
     deliver(&mut client, &mut server, message((2 << 20) - 1));
     deliver(&mut client, &mut server, message(19 << 20));
-    assert!(matches!(client.write(message((19 << 20) + 1)), Err(WriteError::TooLong(_))));
+    std::assert_matches!(client.write(message((19 << 20) + 1)), Err(WriteError::TooLong(_)));
 }
 
 #[test]
@@ -115,9 +115,9 @@ fn a_side_without_a_window_gets_no_feedback_and_a_side_that_does_not_read_gets_n
     }
     let deaf = StreamSettings { stream_id: 1, writable: false, ..StreamSettings::default() };
     let mut server = Stream::server(2, &deaf, config(100));
-    assert!(matches!(server.write(message(1)), Err(WriteError::PeerDoesNotRead(_))));
+    std::assert_matches!(server.write(message(1)), Err(WriteError::PeerDoesNotRead(_)));
     let mut client = Stream::client(1, config(100));
-    assert!(matches!(client.write(message(1)), Err(WriteError::NotConnected(_))));
+    std::assert_matches!(client.write(message(1)), Err(WriteError::NotConnected(_)));
     assert_eq!(client.close(), None, "nobody to tell");
 }
 
@@ -129,7 +129,7 @@ fn closing_and_resetting_end_both_directions() {
     assert_eq!(client.close(), None, "once");
     assert_eq!(server.handle_frame(&close, Bytes::new()).unwrap(), StreamEvent::Closed);
     assert!(server.is_closed() && client.is_closed());
-    assert!(matches!(server.write(message(1)), Err(WriteError::Closed(_))));
+    std::assert_matches!(server.write(message(1)), Err(WriteError::Closed(_)));
     let (meta, bytes) = data(b"late", false);
     assert_eq!(server.handle_frame(&meta, bytes).unwrap(), StreamEvent::None);
     assert_eq!(server.poll_feedback(), None);
@@ -193,7 +193,7 @@ fn a_violation_breaks_only_its_stream() {
 
     let (_, mut server) = pair(config(100), small);
     for _ in 0..2 {
-        assert!(matches!(server.handle_frame(&frame(false).0, frame(false).1), Ok(StreamEvent::Message(_))));
+        std::assert_matches!(server.handle_frame(&frame(false).0, frame(false).1), Ok(StreamEvent::Message(_)));
     }
     let error = StreamError::TooFarAhead { limit: 12 };
     assert_eq!(server.handle_frame(&frame(false).0, frame(false).1), Err(error));

@@ -46,7 +46,7 @@ pub(super) fn pair_on(bed: &Bed, listener: &mut Listener, client: ConnectionConf
     let server = listener.blocking_accept().unwrap();
     for end in [&client, &server] {
         let transport = end.transport().unwrap();
-        assert!(matches!(transport, Transport::Ucx(lanes) if lanes.contains(CM.lane)), "{transport}");
+        std::assert_matches!(transport, Transport::Ucx(lanes) if lanes.contains(CM.lane), "{transport}");
         assert!(end.info().unwrap().peer.is_some_and(|peer| peer.ip().is_loopback()));
     }
     (client, server)

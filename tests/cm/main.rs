@@ -95,7 +95,7 @@ fn sizes() {
     }
     exchange(&client, &mut server, Bytes::from_static(b"largest"), random_bytes(3, largest - 7));
     let above = Frame::new(Bytes::from_static(b"12345678"), Bytes::from(vec![0; largest - 7]));
-    assert!(matches!(client.try_send(above), Err(SendError::TooLarge(..))));
+    std::assert_matches!(client.try_send(above), Err(SendError::TooLarge(..)));
     drop((client, server));
     bed.finish();
 }

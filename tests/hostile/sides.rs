@@ -282,7 +282,7 @@ fn side_connections_that_show_no_token_are_closed() {
     };
     for mut socket in [silent_after(b"UCRSUCRS"), silent_after(b"UCRSPRPC"), silent_after(b"UCRSGET / HTTP/1.1\r\n")] {
         let end = socket.read(&mut [0]).map_err(|error| error.kind());
-        assert!(matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{end:?}");
+        std::assert_matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset));
     }
     bed.check_others();
 }

@@ -171,7 +171,7 @@ async fn only_accepted_streams_count_against_the_limits(over: &'static Over) {
     let (call, mut arrived) = scene.call(&wide).await;
     assert_eq!(tunnel::accept(&mut arrived.context).unwrap_err().code(), Code::ELIMIT);
     arrived.answer(b"declined");
-    assert!(matches!(call.await, Ok((response, None)) if response.message == "declined"));
+    std::assert_matches!(call.await, Ok((response, None)) if response.message == "declined");
 
     let narrow = connect(over, scene.channel().max_streams(1)).await;
     let _open = scene.open(&narrow).await;

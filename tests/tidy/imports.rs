@@ -237,7 +237,7 @@ fn tree(text: &str, prefix: &mut Module, leaves: &mut Vec<(String, Module)>) {
         let len = prefix.len();
         prefix.extend(names);
         if let Some(group) = group {
-            tree(group.strip_suffix('}').unwrap_or(group), prefix, leaves);
+            tree(group.trim_suffix('}'), prefix, leaves);
         } else {
             let mut path = prefix.clone();
             if path.last().is_some_and(|name| name == "self" || name == "*") && path.len() > 1 {

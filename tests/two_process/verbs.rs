@@ -467,14 +467,8 @@ fn add_device(device: &str, interface: &str) {
 }
 
 /// Runs a function when it is dropped.
-pub(crate) fn scopeguard(work: impl FnMut()) -> impl Drop {
-    struct Guard<F: FnMut()>(F);
-    impl<F: FnMut()> Drop for Guard<F> {
-        fn drop(&mut self) {
-            (self.0)();
-        }
-    }
-    Guard(work)
+pub(crate) fn scopeguard(work: impl FnOnce()) -> impl Drop {
+    std::mem::DropGuard::new((), |()| work())
 }
 
 /// Tests UCX's connection manager over that of RDMA (rdmacm).

@@ -139,7 +139,7 @@ fn a_mem_client_that_gave_up_is_gone() {
             }
         }
     });
-    assert!(matches!(ended, (None | Some(ErrorKind::Reset | ErrorKind::Closed), 0, _)), "{ended:?}");
+    std::assert_matches!(ended, (None | Some(ErrorKind::Reset | ErrorKind::Closed), 0, _));
     client.shutdown();
 }
 

@@ -89,7 +89,7 @@ fn a_frame_is_done_when_the_kernel_has_it_and_not_when_control_frames_are() {
     });
     let mut sent = pin!(sent);
     let mut cx = Context::from_waker(Waker::noop());
-    assert!(matches!(sent.as_mut().poll(&mut cx), Poll::Pending), "it is done, they say, and it is not");
+    std::assert_matches!(sent.as_mut().poll(&mut cx), Poll::Pending, "it is done, they say, and it is not");
     std::io::copy(&mut stream.take(len as u64), &mut std::io::sink()).expect("read");
     eventually("the end of the frame", || matches!(sent.as_mut().poll(&mut cx), Poll::Ready(Ok(()))));
     connection.abort();

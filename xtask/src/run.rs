@@ -115,8 +115,8 @@ mod tests {
 
     #[test]
     fn a_broken_build_is_no_failed_test() {
-        assert!(matches!(fails_a_test("echo test one ... FAILED; exit 101"), Ok(true)));
-        assert!(matches!(fails_a_test("echo test one ... ok"), Ok(false)));
+        std::assert_matches!(fails_a_test("echo test one ... FAILED; exit 101"), Ok(true));
+        std::assert_matches!(fails_a_test("echo test one ... ok"), Ok(false));
         assert!(fails_a_test("echo could not compile; exit 101").is_err());
     }
 
@@ -132,14 +132,14 @@ mod tests {
     fn the_first_line_that_does_not_pass_ends_a_step() {
         let mut output = String::new();
         let result = lines(&["echo one >&2", "exit 3", "echo three"], Mode::Background(&mut output));
-        assert!(matches!(result, Err(Fault::Failed(why)) if why == "exit 3 (exit status: 3)"));
+        std::assert_matches!(result, Err(Fault::Failed(why)) if why == "exit 3 (exit status: 3)");
         assert_eq!(output, "$ echo one >&2\none\n$ exit 3\n");
     }
 
     #[test]
     fn a_line_that_checks_nothing_does_not_pass() {
         let run = |line| lines(&[line], Mode::Background(&mut String::new()));
-        assert!(matches!(run("exit 77"), Err(Fault::NotRun(_))));
-        assert!(matches!(run("echo cargo test -- nothing"), Err(Fault::Failed(_))));
+        std::assert_matches!(run("exit 77"), Err(Fault::NotRun(_)));
+        std::assert_matches!(run("echo cargo test -- nothing"), Err(Fault::Failed(_)));
     }
 }

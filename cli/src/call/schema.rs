@@ -69,7 +69,7 @@ impl Method {
             Failure::new(Exit::Failed, format!("the response is not a valid {}: {error}", output.full_name()))
                 .hint("check that the server uses the same .proto file; --raw prints the bytes")
         })?;
-        Ok(String::from_utf8_lossy(&json).into_owned())
+        Ok(String::from_utf8_lossy_owned(json))
     }
 }
 

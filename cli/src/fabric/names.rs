@@ -68,7 +68,7 @@ fn read(path: &str) -> Result<String, Failure> {
     if result.map_err(|error| failed(error.to_string()))? > MAX_LIST {
         return Err(failed(format!("the list has more than {MAX_LIST} bytes")));
     }
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    Ok(String::from_utf8_lossy_owned(bytes))
 }
 
 fn typo(text: String) -> Failure {

@@ -49,7 +49,7 @@ pub fn read(
     others: &[DescriptorPool],
     dialect: Dialect,
 ) -> Result<Parsed, Error> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let text = text.trim_prefix("\u{feff}".as_bytes());
     let mut reader = Reader { dialect, others, is_lenient: false, warning: None };
     let message = if text.trim_ascii().is_empty() && dialect != Dialect::Tool {
         reader.fields(&Members::new(), schema, &Place::default())?

@@ -75,15 +75,10 @@ impl Inherited {
     /// Does the same without a copy of `self`.
     #[inline(always)]
     pub(crate) fn around<R>(&self, f: impl FnOnce() -> R) -> R {
-        struct Restore(Deadline, Option<Ids>);
-        impl Drop for Restore {
-            #[inline]
-            fn drop(&mut self) {
-                _ = DEADLINE.try_with(|deadline| deadline.set(self.0));
-                self.1.as_mut().map(swap_ids);
-            }
-        }
-        let mut restore = Restore(DEADLINE.replace(self.deadline), None);
+        let mut restore = std::mem::DropGuard::new((DEADLINE.replace(self.deadline), None), |(former, mut ids)| {
+            _ = DEADLINE.try_with(|deadline| deadline.set(former));
+            ids.as_mut().map(swap_ids);
+        });
         if self.log_id.is_some() || self.trace.is_some() || HAS_IDS.get() {
             swap_ids(restore.1.insert((self.log_id, self.trace)));
         }

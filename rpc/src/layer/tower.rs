@@ -14,7 +14,6 @@
 //! Layers that use tokio's timers, such as `tower::timeout`, need its runtime: on the client where the call is polled,
 //! on the server with [`handlers_on`](crate::server::ServerBuilder). This crate's own deadlines need no runtime.
 
-use std::convert::Infallible;
 use std::error::Error;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -131,10 +130,10 @@ debug!(Innermost, |this| service: this.0.descriptor().name);
 
 impl TowerService<ServerCall> for Innermost {
     type Response = Reply;
-    type Error = Infallible;
+    type Error = !;
     type Future = Answering;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -148,7 +147,7 @@ impl TowerService<ServerCall> for Innermost {
 pub struct Answering(ReplyFuture);
 
 impl Future for Answering {
-    type Output = Result<Reply, Infallible>;
+    type Output = Result<Reply, !>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.0.as_mut().poll(cx).map(Ok)

@@ -383,7 +383,7 @@ mod tests {
         let mut third = pin!(admission.wait("other", METHOD, 0));
         assert!(third.as_mut().poll(cx).is_pending());
         admission.note_awaiting(&mut limited);
-        assert!(matches!(same.poll(cx), Poll::Ready(Err(Exceeded::Method(1)))));
+        std::assert_matches!(same.poll(cx), Poll::Ready(Err(Exceeded::Method(1))));
         assert!(third.as_mut().poll(cx).is_pending());
         admission.leave(&other);
         let Poll::Ready(Ok(mut third)) = third.poll(cx) else { panic!("a place is free") };

@@ -578,7 +578,7 @@ mod tests {
             let copied = MessageBuf::copy_from_slice(&message, 0).into_head(&meta, 0, &Limits::DEFAULT);
             assert_eq!(copied.expect("within limits"), fresh, "{len} bytes");
             assert_eq!(fresh.message(), message.into());
-            assert!(matches!(parse(&fresh.bytes, &Limits::DEFAULT), Ok(Step::Prpc(_))));
+            std::assert_matches!(parse(&fresh.bytes, &Limits::DEFAULT), Ok(Step::Prpc(_)));
         }
     }
 }

@@ -137,7 +137,7 @@ fn dropped_halves(bed: &Bed) {
     }
     // As for a socket, nobody has to read first.
     let shut_down = writer.poll_shutdown(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(shut_down, Poll::Ready(Ok(()))), "{shut_down:?}");
+    std::assert_matches!(shut_down, Poll::Ready(Ok(())));
     drop(writer);
     assert_eq!(read_to_end(&mut reader, 1).unwrap().len(), written);
     let mut other = other;

@@ -64,7 +64,7 @@ fn close_with_data_both_ways(bed: &Bed) {
                 }
                 block_on(closing.close()).unwrap();
                 let refused = closing.try_send(&b"late"[..]).unwrap_err();
-                assert!(matches!(refused, SendError::Closed(_, error) if error.kind() == ErrorKind::Closed));
+                std::assert_matches!(refused, SendError::Closed(_, error) if error.kind() == ErrorKind::Closed);
             });
             scope.spawn(move || {
                 let end = (0..u32::MAX)
@@ -107,7 +107,7 @@ fn close_at_once(bed: &Bed) {
                 match end.blocking_recv() {
                     Ok(frame) => assert_eq!(check_numbered(frame), (sender, i)),
                     Err(error) => {
-                        assert!(matches!(error.kind(), ErrorKind::Closed | ErrorKind::PeerClosed), "{error}");
+                        std::assert_matches!(error.kind(), ErrorKind::Closed | ErrorKind::PeerClosed, "{error}");
                         break;
                     }
                 }
@@ -135,7 +135,7 @@ fn close_nobody_reads(bed: &Bed) {
         assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
     let error = server.blocking_recv().unwrap_err();
-    assert!(matches!(error.kind(), ErrorKind::Reset | ErrorKind::PeerClosed), "{error}");
+    std::assert_matches!(error.kind(), ErrorKind::Reset | ErrorKind::PeerClosed, "{error}");
 }
 
 /// Dropping the last handle closes the connection. Dropping another one does not.
@@ -196,7 +196,7 @@ fn abort_with_data_in_flight(bed: &Bed) {
         }
         for end in [&client, &server] {
             let error = block_for(Duration::from_secs(10), end.closed()).expect("an abort ends both sides");
-            assert!(matches!(error.kind(), ErrorKind::Closed | ErrorKind::Reset), "{error}");
+            std::assert_matches!(error.kind(), ErrorKind::Closed | ErrorKind::Reset, "{error}");
         }
         for i in receive.. {
             match server.blocking_recv() {
@@ -256,7 +256,7 @@ fn shutdown_with_data_in_flight(bed: &Bed) {
     }
     let end = block_for(Duration::from_secs(10), server.closed()).expect("the peer hears of it");
     // UCX's own tcp lane calls a closed peer a timeout.
-    assert!(matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed | ErrorKind::TimedOut), "{end}");
+    std::assert_matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed | ErrorKind::TimedOut, "{end}");
     assert_eq!(check_numbered(frame), (1, 0));
     assert!(client.try_send(&b"late"[..]).is_err());
     let late = own.client.connect(own.backend.address(), ConnectionConfig::default());

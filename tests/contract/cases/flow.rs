@@ -233,7 +233,7 @@ fn quota_below_frame(bed: &Bed) {
     assert_eq!(error.kind(), ErrorKind::Limit, "{error}");
     assert!(error.text().contains("quota"), "{error}");
     let end = block_for(Duration::from_secs(10), client.closed()).expect("the peer hears of it");
-    assert!(matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed), "{end:?}");
+    std::assert_matches!(end.kind(), ErrorKind::Reset | ErrorKind::PeerClosed, "{end:?}");
     drop((client, server));
     bed.finish();
 }

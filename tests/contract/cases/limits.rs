@@ -77,7 +77,7 @@ fn too_many_connections(bed: &Bed) {
     let mut listener = own.listen_as(&ConnectionConfig::default());
     let pairs: Vec<_> = (0..5).map(|_| own.pair_on(&mut listener, &ConnectionConfig::default())).collect();
     let refused = own.client.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap_err();
-    assert!(matches!(refused.kind(), ErrorKind::Reset | ErrorKind::Refused | ErrorKind::Limit), "{refused}");
+    std::assert_matches!(refused.kind(), ErrorKind::Reset | ErrorKind::Refused | ErrorKind::Limit, "{refused}");
     let from_full = own.server.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap_err();
     assert_eq!(from_full.kind(), ErrorKind::Limit, "{from_full}");
     for (client, mut server) in pairs {

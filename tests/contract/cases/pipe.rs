@@ -109,7 +109,7 @@ fn pipe_closes(bed: &Bed) {
             drop(copy);
         }
         let end = block_for(LONG, client.closed()).expect("closed by its descriptor");
-        assert!(matches!(end.kind(), ErrorKind::Closed | ErrorKind::PeerClosed), "{end}");
+        std::assert_matches!(end.kind(), ErrorKind::Closed | ErrorKind::PeerClosed, "{end}");
     }
 }
 
@@ -142,7 +142,7 @@ fn pipe_of_a_failed_dial(bed: &Bed) {
     let seen = events_within(fd.as_fd(), LONG);
     assert!(seen.contains(PollFlags::ERR), "{seen:?}");
     let end = block_on(client.closed());
-    assert!(matches!(end.kind(), ErrorKind::Refused | ErrorKind::System | ErrorKind::Unreachable), "{end}");
+    std::assert_matches!(end.kind(), ErrorKind::Refused | ErrorKind::System | ErrorKind::Unreachable, "{end}");
 }
 
 /// An epoll set of the application waits for a connection of this transport and for a TCP socket in the same way,

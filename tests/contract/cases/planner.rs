@@ -216,7 +216,7 @@ fn plan_later_and_close(bed: &Bed) {
                 block_on(client.closed());
                 block_on(server.closed());
                 let error = block_on(pending.fetch_pooled()).unwrap_err();
-                assert!(matches!(error.kind(), ErrorKind::Closed | ErrorKind::Reset), "{error}");
+                std::assert_matches!(error.kind(), ErrorKind::Closed | ErrorKind::Reset, "{error}");
             } else {
                 // A graceful close waits for the decision, because the body belongs to a frame that was delivered.
                 let sender = client.sender();

@@ -109,7 +109,7 @@ fn same_session(bed: &Bed) {
     } else {
         for answer in [Message::Proof([0; 32]), Message::Ping(0)] {
             let reason = answer_on_the_unix_socket(bed, &authority, &answer);
-            assert!(matches!(&reason, Message::Fallback(reason) if reason.text.contains("same TLS")), "{reason:?}");
+            std::assert_matches!(&reason, Message::Fallback(reason) if reason.text.contains("same TLS"));
         }
     }
 }

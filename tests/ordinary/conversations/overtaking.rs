@@ -47,7 +47,7 @@ async fn read_tail(scene: &PlannedPair, mut follower: Party, end: End) {
     }
 
     let last = follower.reader.next().await;
-    assert!(matches!((end, &last), (End::Finish, None) | (End::Drop, Some(Err(_)))), "{last:?}");
+    std::assert_matches!((end, &last), (End::Finish, None) | (End::Drop, Some(Err(_))), "{last:?}");
 }
 
 pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'static Over) {

@@ -92,6 +92,6 @@ fn use_one_core() {
     for thread in std::fs::read_dir("/proc/self/task").unwrap() {
         let id = thread.unwrap().file_name().to_str().unwrap().parse().unwrap();
         let moved = sched_setaffinity(Pid::from_raw(id), &core);
-        assert!(matches!(moved, Ok(()) | Err(rustix::io::Errno::SRCH)), "{moved:?}");
+        std::assert_matches!(moved, Ok(()) | Err(rustix::io::Errno::SRCH));
     }
 }

@@ -148,7 +148,7 @@ fn time_out(on: &Dispatcher, client: &EchoClient) {
     });
     for result in ended {
         // The server refuses those that wait for half of their time until their handlers start.
-        assert!(matches!(result, Err(Code::ERPCTIMEDOUT | Code::ELIMIT)), "{result:?}");
+        std::assert_matches!(result, Err(Code::ERPCTIMEDOUT | Code::ELIMIT));
     }
 }
 

@@ -309,7 +309,7 @@ fn avoid_small_mtu(client: &EchoClient, channel: &Channel) {
 
     // A connection that was dialled at the moment of the second break may still use RDMA.
     let results = [0, 1, 2, 3, 4, 5].map(succeeds);
-    assert!(matches!(results, [false, false, _, true, true, true]), "{results:?}");
+    std::assert_matches!(results, [false, false, _, true, true, true]);
 
     come_back(channel);
     assert!(succeeds(6));

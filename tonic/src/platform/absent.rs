@@ -1,7 +1,6 @@
 //! Stands in for ucrpc's types where there is no tunnel.
 #![allow(missing_docs, reason = "the documentation is built for Linux")]
 
-use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
 use std::time::SystemTime;
@@ -38,7 +37,7 @@ impl fmt::Display for Transport {
 #[non_exhaustive]
 pub struct ConnectionInfo {
     pub transport: Transport,
-    pub fallback_reason: Option<Infallible>,
+    pub fallback_reason: Option<!>,
     pub faster_possible: bool,
     pub peer: Option<SocketAddr>,
     pub local: Option<SocketAddr>,
@@ -59,7 +58,7 @@ pub struct Certificate {
     pub common_name: Option<String>,
     pub expires: Option<SystemTime>,
     pub chain: Vec<Vec<u8>>,
-    never: Infallible,
+    never: !,
 }
 
 impl Certificate {

@@ -1,6 +1,5 @@
 //! Serves outside Linux, where there is only gRPC.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use futures_core::Stream;
@@ -30,7 +29,7 @@ where
 }
 
 /// No socket needs sorting, so this has no value.
-pub(super) struct Sorter(Infallible);
+pub(super) struct Sorter(!);
 
 impl Sorter {
     pub(super) fn start(_: Settings, _: App) -> Option<(Self, JoinHandle<()>)> {

@@ -1,7 +1,6 @@
 //! Shares a source of accepted sockets between tonic's server and ucrpc's.
 
 use std::any::{Any, TypeId};
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -261,7 +260,7 @@ impl<Io: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static> Sockets<Io
 }
 
 impl<Io> Stream for Sockets<Io> {
-    type Item = Result<Io, Infallible>;
+    type Item = Result<Io, !>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         match self.sockets.poll_recv(cx) {

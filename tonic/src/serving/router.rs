@@ -1,6 +1,5 @@
 //! A server with its services.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 
 use axum::response::IntoResponse;
@@ -26,7 +25,7 @@ impl<L: Clone> Server<L> {
     /// Returns a router with this service.
     pub fn add_service<S>(&mut self, service: S) -> Router<L>
     where
-        S: Service<Request<Body>, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Error = !> + NamedService + Clone + Send + Sync + 'static,
         S::Response: IntoResponse,
         S::Future: Send + 'static,
     {
@@ -36,7 +35,7 @@ impl<L: Clone> Server<L> {
     /// Returns a router with this service, or an empty one.
     pub fn add_optional_service<S>(&mut self, service: Option<S>) -> Router<L>
     where
-        S: Service<Request<Body>, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Error = !> + NamedService + Clone + Send + Sync + 'static,
         S::Response: IntoResponse,
         S::Future: Send + 'static,
     {
@@ -53,7 +52,7 @@ impl<L> Router<L> {
     /// Adds a service.
     pub fn add_service<S>(self, service: S) -> Self
     where
-        S: Service<Request<Body>, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Error = !> + NamedService + Clone + Send + Sync + 'static,
         S::Response: IntoResponse,
         S::Future: Send + 'static,
     {
@@ -63,7 +62,7 @@ impl<L> Router<L> {
     /// Adds a service, if there is one.
     pub fn add_optional_service<S>(self, service: Option<S>) -> Self
     where
-        S: Service<Request<Body>, Error = Infallible> + NamedService + Clone + Send + Sync + 'static,
+        S: Service<Request<Body>, Error = !> + NamedService + Clone + Send + Sync + 'static,
         S::Response: IntoResponse,
         S::Future: Send + 'static,
     {

@@ -155,8 +155,8 @@ impl Error {
 }
 
 /// For conversions that cannot fail, such as that of an `Address` into itself.
-impl From<std::convert::Infallible> for Error {
-    fn from(never: std::convert::Infallible) -> Self {
+impl From<!> for Error {
+    fn from(never: !) -> Self {
         match never {}
     }
 }

@@ -496,7 +496,7 @@ mod tests {
         assert_eq!(decode_with_head(&with(b"abc")), Ok((header, &b"abc"[..])));
         assert_eq!(decode_with_head(&with(b"ab")), Err(HeaderError::Trailing { expected: 3, have: 2 }));
         assert_eq!(decode_with_head(&with(b"abcd")), Err(HeaderError::Trailing { expected: 3, have: 4 }));
-        assert!(matches!(decode_exact(&with(b"abc")), Err(HeaderError::FlagsOfOtherKind { .. })));
+        std::assert_matches!(decode_exact(&with(b"abc")), Err(HeaderError::FlagsOfOtherKind { .. }));
         let plain = encoded(&FrameHeader::new(Kind::Data, 0, 0, 0));
         assert_eq!(decode_exact(&[&plain[..], b"x"].concat()), Err(HeaderError::Trailing { expected: 0, have: 1 }));
         assert!(decode_exact(&plain).is_ok());

@@ -345,7 +345,7 @@ mod tests {
         let began = cpu_time();
         drop(first);
         for (number, mut request) in waiting.into_iter().enumerate() {
-            assert!(matches!(request.as_mut().poll(cx), Poll::Ready(Ok(_))), "request {number} is the oldest");
+            std::assert_matches!(request.as_mut().poll(cx), Poll::Ready(Ok(_)), "request {number} is the oldest");
             assert!(cpu_time() - began < Duration::from_secs(10), "only {number} requests have been served");
         }
     }

@@ -108,7 +108,7 @@ fn setting(line: &str) -> Option<(String, String)> {
 /// Parses a size in the format of UCX's settings: `8k`, `65536`, `1mb`.
 pub(super) fn memory_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
-    let text = text.strip_suffix('b').unwrap_or(&text);
+    let text = text.trim_suffix('b');
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match &text[digits.len()..] {
         "" => 0,

@@ -12,7 +12,7 @@ fn lanes(printed: &str) -> impl Iterator<Item = (&str, &str)> {
 
         // The path index comes last. Device names may contain dots.
         let name = resource.rsplit_once('.').map_or(resource, |(name, _)| name);
-        Some((name.strip_suffix("/memory").unwrap_or(name), rest))
+        Some((name.trim_suffix("/memory"), rest))
     })
 }
 

@@ -115,7 +115,7 @@ fn is_same(one: &str, other: &str) -> bool {
 }
 
 fn words<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String {
-    settings.flat_map(|(name, value)| [" ", name.strip_prefix("UCX_").unwrap_or(name), "=", value]).collect()
+    settings.flat_map(|(name, value)| [" ", name.trim_prefix("UCX_"), "=", value]).collect()
 }
 
 /// Over how many devices UCX spreads a message. Version 0.1.0 does not know about rails, so no hash includes them.

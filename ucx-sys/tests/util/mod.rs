@@ -3,7 +3,7 @@
 
 use std::ffi::{CStr, c_int, c_void};
 use std::io::Read;
-use std::os::fd::FromRawFd;
+use std::os::fd::AsRawFd;
 
 /// The signals that UCX takes unless told not to.
 pub const SIGNALS: [c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGHUP];
@@ -84,20 +84,18 @@ pub fn use_ucx(ucx: &ucx_sys::Ucx) {
 
 /// What `run` writes on file descriptor 1, below Rust's own buffering and capturing.
 pub fn stdout_of(run: impl FnOnce()) -> String {
-    let mut fds = [0; 2];
+    let (mut reader, writer) = std::io::pipe().expect("a pipe");
     // SAFETY: plain descriptor calls on descriptors of ours; 1 is restored before this returns.
-    let mut reader = unsafe {
-        assert_eq!(libc::pipe(fds.as_mut_ptr()), 0);
+    unsafe {
         let saved = libc::dup(1);
-        assert!(saved >= 0 && libc::dup2(fds[1], 1) == 1);
-        libc::close(fds[1]);
+        assert!(saved >= 0 && libc::dup2(writer.as_raw_fd(), 1) == 1);
+        drop(writer);
         run();
         // C's stdio buffers output that goes into a pipe.
         libc::fflush(std::ptr::null_mut());
         assert_eq!(libc::dup2(saved, 1), 1);
         libc::close(saved);
-        std::fs::File::from_raw_fd(fds[0])
-    };
+    }
     let mut text = String::new();
     reader.read_to_string(&mut text).expect("the pipe has no writer left");
     text

@@ -21,7 +21,7 @@ pub(super) struct Outcome {
 
 fn show_and_keep(stream: impl Read) -> Vec<String> {
     let lines = BufReader::new(stream).split(b'\n').map_while(io::Result::ok);
-    lines.map(|line| String::from_utf8_lossy(&line).into_owned()).inspect(|line| println!("{line}")).collect()
+    lines.map(String::from_utf8_lossy_owned).inspect(|line| println!("{line}")).collect()
 }
 
 impl Outcome {

@@ -20,7 +20,7 @@ impl Target {
             Some((scheme, _)) if !["auto", "ucx", "tcp", "unix"].contains(&&*scheme) => return Err(unknown(&scheme)),
             _ => return Self::plain(address.into_address()?),
         };
-        let host = host.strip_suffix('/').unwrap_or(host);
+        let host = host.trim_suffix('/');
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { format!("tcp://{host}") } else { format!("tcp://{host}:{port}") };
         Ok(Self { address: address.into_address()?, needs_tls })

@@ -86,7 +86,7 @@ impl Endpoint {
             return Err(ResolveError::new(format!("no server listens on the port of {address}")));
         }
         let mut endpoint = Self { tag: tag.as_str().into(), ..Self::new(address) };
-        let digits = tag.strip_prefix('-').unwrap_or(&tag);
+        let digits = tag.trim_prefix('-');
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         if let Some(weight) = if is_number { Some(tag.as_str()) } else { endpoint.get("w") } {
             let bad = |_| ResolveError::new(format!("a weight is a number from 0 to {}, not {weight:?}", u32::MAX));
@@ -243,7 +243,7 @@ pub(super) fn parse_file(prefix: &str, text: &[u8]) -> Result<Vec<Endpoint>, Res
     if text.len() > MAX_LIST {
         return Err(ResolveError::new(format!("{prefix}the list has more than {MAX_LIST} bytes")));
     }
-    let lines = (1..).zip(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text).split(|byte| *byte == b'\n'));
+    let lines = (1..).zip(text.trim_prefix("\u{feff}".as_bytes()).split(|byte| *byte == b'\n'));
     let lines = lines.flat_map(|(number, line)| line.split(|byte| *byte == b'\r').map(move |line| (number, line)));
     if let Some((number, _)) = lines.clone().find(|(_, line)| line.len() > MAX_ENTRY) {
         return Err(ResolveError::new(format!("{prefix}line {number}: {}", too_long())));

@@ -138,13 +138,13 @@ fn the_limits_of_the_ucx_field_are_checked() {
     let passed = Err(HelloError::Missing(field::TRANSPORT));
     assert_eq!(ucx(b"", b"a"), passed);
     assert_eq!(ucx(b"", &[0; MAX_WORKER_ADDRESS]), passed);
-    assert!(matches!(ucx(b"", b""), Err(HelloError::FieldLength { field: 9, .. })));
-    assert!(matches!(ucx(b"", &[0; MAX_WORKER_ADDRESS + 1]), Err(HelloError::FieldLength { field: 9, .. })));
-    assert!(matches!(ucx(&[b'x'; 513], b"a"), Err(HelloError::FieldLength { field: 9, len: 513 })));
+    std::assert_matches!(ucx(b"", b""), Err(HelloError::FieldLength { field: 9, .. }));
+    std::assert_matches!(ucx(b"", &[0; MAX_WORKER_ADDRESS + 1]), Err(HelloError::FieldLength { field: 9, .. }));
+    std::assert_matches!(ucx(&[b'x'; 513], b"a"), Err(HelloError::FieldLength { field: 9, len: 513 }));
     assert_eq!(ucx(&[0xc0], b"a"), Err(HelloError::NotUtf8(9)));
-    assert!(matches!(decode(&raw(2, &[(9, &[0; 15])])), Err(HelloError::FieldLength { .. })));
+    std::assert_matches!(decode(&raw(2, &[(9, &[0; 15])])), Err(HelloError::FieldLength { .. }));
     let beyond = [&[0; 14][..], &[9, 0], b"short"].concat();
-    assert!(matches!(decode(&raw(2, &[(9, &beyond)])), Err(HelloError::FieldLength { .. })));
+    std::assert_matches!(decode(&raw(2, &[(9, &beyond)])), Err(HelloError::FieldLength { .. }));
     let both = [&[0; 14][..], &[0, 0], b"a"].concat();
     assert_eq!(decode(&raw(1, &[(15, &[1; 42]), (10, b"xx")])), Err(HelloError::Contradiction(15, 10)));
     assert_eq!(decode(&raw(2, &[(11, &[2]), (9, &both), (10, b"xx")])), Err(HelloError::Contradiction(11, 10)));

@@ -52,7 +52,7 @@ const TABLE: [Row; 11] = [
             } else if let Some(text) = text.strip_prefix(NO_DEVICE) {
                 FallbackReason::NoDevice(text.to_owned().into())
             } else {
-                FallbackReason::Disabled(text.strip_prefix(SWITCHED_OFF).unwrap_or(text).to_owned().into())
+                FallbackReason::Disabled(text.trim_prefix(SWITCHED_OFF).to_owned().into())
             }
         },
     },

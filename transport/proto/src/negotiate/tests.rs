@@ -112,7 +112,7 @@ fn equal_sides_use_ucx() {
         (Policy::UcxRequired, Policy::UcxRequired),
     ] {
         let (answer, verdict) = meet(&side(client, ok()), &side(server, Ok(info((1, 13, 9), 7))));
-        assert!(matches!(answer, Some(Answer::Challenge(Lanes::Rdma, Trust::Key(_)))), "{answer:?}");
+        std::assert_matches!(answer, Some(Answer::Challenge(Lanes::Rdma, Trust::Key(_))));
         assert_eq!(verdict, Ok(Verdict::TryUcx(info((1, 13, 9), 7))), "patch versions may differ");
     }
 }
@@ -231,7 +231,7 @@ fn sides_without_a_common_key_use_tcp() {
     }
     let (answer, verdict) = meet(&open(keyless.clone()), &open(other));
     assert_eq!(answer, Some(Answer::Challenge(Lanes::Rdma, Trust::Open)));
-    assert!(matches!(verdict, Ok(Verdict::TryUcx(_))), "{verdict:?}");
+    std::assert_matches!(verdict, Ok(Verdict::TryUcx(_)));
     let required = with(side(Policy::UcxRequired, ok()), |it| it.key = None);
     assert_eq!(error_of(meet(&required, &auto()).1).0, ErrorKind::NoUcx);
 }
@@ -316,11 +316,11 @@ fn a_client_checks_the_answer_of_the_server() {
     assert_eq!(error_of(judge(&auto, None, &accept)).0, ErrorKind::Protocol);
     let accept = auto.accept_ucx(info((1, 20, 0), 7), 0, 0, 0);
     let verdict = judge(&auto, Some(&ours), &accept);
-    assert!(matches!(verdict, Ok(Verdict::Decline(FallbackReason::VersionMismatch { .. }))), "{verdict:?}");
+    std::assert_matches!(verdict, Ok(Verdict::Decline(FallbackReason::VersionMismatch { .. })));
     assert_eq!(error_of(judge(&required, Some(&ours), &accept)).0, ErrorKind::NoUcx);
     let accept = auto.accept_tcp(None, 0, 0);
     let verdict = judge(&auto, None, &accept);
-    assert!(matches!(verdict, Ok(Verdict::Tcp(Some(FallbackReason::PeerHasNone(_))))), "{verdict:?}");
+    std::assert_matches!(verdict, Ok(Verdict::Tcp(Some(FallbackReason::PeerHasNone(_)))));
     assert_eq!(error_of(judge(&required, None, &accept)).0, ErrorKind::NoUcx);
 }
 
@@ -370,7 +370,7 @@ proptest! {
 fn rails_must_agree_unless_a_side_does_not_name_them() {
     let with = |rails: &str| UcxInfo { settings: format!("ucx=1.13{rails} lanes=all"), ..info((1, 13, 1), 7) };
     let (two, four, released) = (with(" MAX_RNDV_RAILS=2"), with(" MAX_RNDV_RAILS=4"), with(""));
-    assert!(matches!(compatible(&two, &four), Err(FallbackReason::SettingsMismatch { .. })));
+    std::assert_matches!(compatible(&two, &four), Err(FallbackReason::SettingsMismatch { .. }));
     assert!(
         compatible(&four, &four).is_ok() && compatible(&four, &released).is_ok() && compatible(&released, &two).is_ok()
     );

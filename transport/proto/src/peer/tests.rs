@@ -6,7 +6,7 @@ const HOUR: u64 = 3_600_000;
 fn asking(start: Instant, pause_timeout: Duration) -> (PeerWatch, Instant) {
     let keepalive = Keepalive::default();
     let (mut watch, now) = (PeerWatch::new(Some(keepalive), Some(pause_timeout), start), start + keepalive.interval);
-    assert!(matches!(watch.on_time(Duration::ZERO, now), Some(PeerAction::Ping(_))));
+    std::assert_matches!(watch.on_time(Duration::ZERO, now), Some(PeerAction::Ping(_)));
     (watch, now)
 }
 
@@ -19,7 +19,7 @@ fn given_up(late: u64, peer: impl Fn(u64) -> (Sign, bool)) -> Option<u64> {
         let now = watch.next_deadline().expect("a heartbeat") + Duration::from_millis(late);
         let at = (now - start).as_millis() as u64;
         let (sign, holds_memory) = peer(at);
-        assert!(matches!(watch.on_time(Duration::ZERO, now), Some(PeerAction::Look(_))));
+        std::assert_matches!(watch.on_time(Duration::ZERO, now), Some(PeerAction::Look(_)));
         if watch.on_sign(sign, holds_memory, now).is_err() || watch.on_time(Duration::ZERO, now).is_some() {
             return Some(at);
         } else if at > HOUR {

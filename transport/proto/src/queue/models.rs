@@ -114,7 +114,7 @@ fn closed_and_empty_means_finished() {
         let closer = thread::spawn(move || {
             sender.close();
             assert!(sender.is_closed());
-            assert!(matches!(sender.push(drops.value(9), 1), Err(PushError::Closed(Value { id: 9, .. }))));
+            std::assert_matches!(sender.push(drops.value(9), 1), Err(PushError::Closed(Value { id: 9, .. })));
             drop(sender);
             drops
         });

@@ -234,7 +234,7 @@ fn a_loan_is_read_in_place_until_it_is_taken_back() {
     let loan = SendLoan::new(vec![data.slice(..70_000), data.slice(70_000..)]);
     let lent = Frame::new("head", &loan);
     assert!(one.push(b"whole", &lent));
-    assert!(matches!(one.writer.push_some(b"cut", &lent, 100_000), Ok(Push::Partly)));
+    std::assert_matches!(one.writer.push_some(b"cut", &lent, 100_000), Ok(Push::Partly));
     assert!(!Lent::of(&loan).is_copied());
     drop(loan);
     assert!(one.push(b"cut", &lent));

@@ -32,7 +32,7 @@ impl Drop for Dir {
 fn accept_all(listener: &Listener) -> Vec<Stream> {
     let mut accepted = vec![];
     let end = listener.accept(&mut 100, &mut |stream| accepted.push(stream)).unwrap();
-    assert!(matches!(end, AcceptEnd::Drained));
+    std::assert_matches!(end, AcceptEnd::Drained);
     accepted
 }
 
@@ -77,7 +77,7 @@ fn tcp_connects_over_ipv4() {
     let (client, server) = connect_and_talk(&listener, listener.local_addr().unwrap(), &SocketOptions::default());
     server.shutdown(net::Shutdown::Both).unwrap();
     server.shutdown(net::Shutdown::Both).unwrap();
-    assert!(matches!(client.read(&mut [0]), Ok(0) | Err(_)));
+    std::assert_matches!(client.read(&mut [0]), Ok(0) | Err(_));
 }
 
 #[test]

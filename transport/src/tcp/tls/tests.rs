@@ -218,7 +218,7 @@ fn a_blocking_write_fails_with_the_servers_alert_if_there_is_one() {
 
     let refused = failed_write(&anonymous, &tls);
     assert_eq!(refused.to_string(), "TLS: the server demands a certificate, and this side has none");
-    assert!(matches!(refused.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset), "{refused:?}");
+    std::assert_matches!(refused.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset, "{refused:?}");
 
     let closed = failed_write(&tls, &tls);
     assert!(closed.raw_os_error().is_some(), "{closed}");

@@ -55,7 +55,7 @@ pub(super) fn overhead() {
             assert_eq!(sent, Sent::Done);
             pair.group.workers[1].progress();
             let event = pair.group.workers[1].poll_event();
-            assert!(matches!(event, Some(Event::Message { .. })));
+            std::assert_matches!(event, Some(Event::Message { .. }));
         }
         best[0] = best[0].min(started.elapsed().as_nanos() as f64 / BATCH as f64);
     }

@@ -158,9 +158,9 @@ async fn reflection_finds_files_without_their_comments() {
         assert_eq!(names, ["example.proto", "google/protobuf/timestamp.proto", "google/protobuf/any.proto"]);
     }
     let found = reflect(address, Question::AllExtensionNumbersOfType(record())).await;
-    assert!(matches!(found, Ok(Found::AllExtensionNumbersResponse(all)) if all.extension_number == [100]));
+    std::assert_matches!(found, Ok(Found::AllExtensionNumbersResponse(all)) if all.extension_number == [100]);
     let found = reflect(address, Question::FileContainingSymbol("nothing".into())).await;
-    assert!(matches!(found, Ok(Found::ErrorResponse(error)) if error.error_code == 5));
+    std::assert_matches!(found, Ok(Found::ErrorResponse(error)) if error.error_code == 5);
 }
 
 #[tokio::test]

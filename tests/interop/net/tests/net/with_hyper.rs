@@ -1,6 +1,6 @@
 //! hyper's HTTP/1 client, with the servers of hyper and axum.
 
-use std::{convert::Infallible, net::SocketAddr};
+use std::net::SocketAddr;
 
 use axum::{
     Router,
@@ -14,7 +14,7 @@ use hyper::{Request, Response, body::Incoming, client, server, service::service_
 use hyper_util::rt::TokioIo;
 use ucrpc_net::{TcpListener, TcpStream};
 
-async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
     let body = request.into_body().collect().await.expect("the whole request").to_bytes();
     Ok(Response::new(Full::new(body)))
 }

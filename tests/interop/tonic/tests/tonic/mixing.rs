@@ -23,7 +23,7 @@ pub fn endpoint(address: impl std::fmt::Display) -> Endpoint {
 pub async fn assert_grpc(channel: Channel, reason: &str) {
     assert_eq!(ask(&Client::new(channel.clone()), "carrier").await.unwrap(), "grpc");
     let route = channel.transport();
-    assert!(matches!(&route, Route::Grpc(why) if why.contains(reason)), "{route}");
+    std::assert_matches!(&route, Route::Grpc(why) if why.contains(reason), "{route}");
 }
 
 pub async fn upgrades_and_rollbacks_fail_no_call() {
@@ -51,7 +51,7 @@ pub async fn a_rollback_after_a_kill_fails_no_call() {
     let channel = endpoint(&address).connect_lazy();
     let client = Client::new(channel.clone());
     assert_eq!(code(ask(&client, "").await), Code::Unavailable);
-    assert!(matches!(channel.transport(), Route::Undecided), "the first call of the next server waits for a probe");
+    std::assert_matches!(channel.transport(), Route::Undecided, "the first call of the next server waits for a probe");
 
     let server = spawn(Build::New, &address);
     ask(&client, "").await.unwrap();

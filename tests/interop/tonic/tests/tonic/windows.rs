@@ -1,6 +1,5 @@
 //! How far writers get while nobody reads, and that they then wait and lose nothing.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -240,7 +239,7 @@ fn config() -> TunnelConfig {
 pub async fn a_writer_without_credit_loses_its_stream() {
     let deaf = tower::service_fn(|request: http::Request<Body>| async move {
         let _unread = request;
-        std::future::pending::<Result<http::Response<Body>, Infallible>>().await
+        std::future::pending::<Result<http::Response<Body>, !>>().await
     });
     let incoming = listen();
     let address = format!("auto://{}", incoming.local_addr().unwrap());
