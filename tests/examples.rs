@@ -4,7 +4,7 @@
 
 use std::{
     io::{BufRead, BufReader, Read},
-    path::PathBuf,
+    path::Path,
     process::{Command, Output, Stdio},
     sync::mpsc::{self, Receiver},
     time::{Duration, Instant},
@@ -29,9 +29,7 @@ mod testing;
 const LIMIT: Duration = Duration::from_secs(60);
 
 fn example(name: &str) -> Command {
-    let me = std::env::current_exe().expect("this program has a path");
-    let built: PathBuf = me.parent().and_then(|deps| deps.parent()).expect("target/PROFILE/deps").join("examples");
-    let path = built.join(name);
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples").join(name);
     assert!(path.exists(), "{} is missing: run cargo build --examples", path.display());
     Command::new(path)
 }

@@ -15,15 +15,15 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  # What a newcomer runs: no root and no UCX, with the oldest and the newest Rust that builds the tests.
+  # What a newcomer runs: no root and no UCX, with the Rust that we require and with the newest.
   default:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     strategy:
       matrix:
-        rust: ["1.88", stable]
+        rust: ["1.100", stable]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install ${{ matrix.rust }} --profile minimal
       - run: cargo +${{ matrix.rust }} xtask test
 
@@ -32,14 +32,14 @@ jobs:
     runs-on: macos-latest
     timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
-      - run: rustup toolchain install stable --profile minimal
+      - run: rustup default 1.100
       - run: sh xtask/scripts/on-macos.sh
 
-  # Both tiers, on the system and with the compiler that the lints and the API list are written for.
+  # Both tiers, on the system and with the compiler that the lints are written for.
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 360
@@ -49,29 +49,26 @@ jobs:
         # `rest` has the steps that do not fit into the time of .ci/run.
         part: [main, rest]
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Network namespaces need this.
       options: --privileged --shm-size=4g
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
-          # The released commits are built from the history.
+          # The last release is built from the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
-      - if: matrix.part == 'main'
-        uses: actions/cache@v4
-        with:
-          path: ~/.cache/ucrpc
-          key: released-${{ hashFiles('tests/released/commits', 'tests/two_process/released/program.rs', 'xtask/scripts/*released.sh') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
+      - run: |
+          rustup component add clippy rustfmt rust-src
+          rustup target add aarch64-apple-darwin aarch64-unknown-linux-gnu x86_64-pc-windows-msvc
       - if: matrix.part == 'rest'
         run: |
           apt-get update
-          cargo xtask test --ci docs features instructions tunnel
-          cargo xtask test msrv macos portable portable-py
+          cargo xtask test --ci features instructions tunnel
+          cargo xtask test packages elsewhere portable portable-py
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run
       - if: matrix.part == 'main' && github.event_name == 'schedule'

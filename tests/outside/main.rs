@@ -3,12 +3,11 @@
 //!
 //! The text of the files comes from the README. Only the path of the clone is replaced.
 //!
-//! - `UCRPC_OUTSIDE_RUST` names a folder with another `cargo` and `rustc` to build it with.
 //! - `UCRPC_OUTSIDE_PACKAGES` names the folder in which `cargo package` left all packages. The program is then built against
 //!   these, and so are the other libraries and the command line tool.
 //! - `UCRPC_OUTSIDE_GIT` takes the libraries and the tool from the last commit, through a `file://` URL.
 //!
-//! `cargo xtask test msrv` sets these variables.
+//! `cargo xtask test packages` sets these variables.
 
 use std::{
     fs,
@@ -96,14 +95,12 @@ fn unpack(packages: &Path, folder: &Path) -> (Vec<String>, String) {
         }
         let (name, _version) = stem.rsplit_once('-').expect("a version");
         match name {
-            "ucrpc-cli" | "ucrpc-http" => tops.push(format!("packages/{stem}")),
-            // The locked tonic needs a newer Rust. `xtask/scripts/tonic-features.sh` builds this one with an older tonic.
-            "ucrpc-tonic" => {}
+            "ucrpc-cli" | "ucrpc-http" | "ucrpc-tonic" => tops.push(format!("packages/{stem}")),
             _ => patches += &format!("{name} = {{ path = \"packages/{stem}\" }}\n"),
         }
     }
     tops.sort();
-    assert_eq!(tops.len(), 2, "{tops:?}");
+    assert_eq!(tops.len(), 3, "{tops:?}");
     (tops, patches)
 }
 
@@ -124,15 +121,10 @@ fn write_packages(source: &Source) -> PathBuf {
         Source::Packages(packages) => {
             let (tops, patches) = unpack(packages, &folder);
             members.extend(tops);
-            (instead("version = \"0.1\""), patches)
+            (instead(concat!("version = \"", env!("CARGO_PKG_VERSION"), "\"")), patches)
         }
         Source::Git => (instead(&format!("git = {:?}", git_url())), String::new()),
-        // A program may name the bindings as the folder is called.
-        Source::Path => (
-            dependencies.replace(CLONE, &format!("path = \"{}", root().display()))
-                + &format!("\n[dependencies.ucx-sys]\npath = {:?}\n", root().join("ucx-sys")),
-            String::new(),
-        ),
+        Source::Path => (dependencies.replace(CLONE, &format!("path = \"{}", root().display())), String::new()),
     };
     write_names(&folder.join("names"), &dependencies);
     members.push("names".to_owned());
@@ -154,9 +146,8 @@ fn write_packages(source: &Source) -> PathBuf {
             let snapshot = fs::read_to_string(root().join("codegen/tests/snapshots").join(name)).expect("a snapshot");
             write(&package.join("src").join(name), &snapshot);
         }
-        let bindings = if *source == Source::Path { "pub use ucx_sys::load;\n" } else { "" };
         let library = "#[path = \"ucrpc.test.shared.rs\"]\npub mod shared;\ninclude!(\"ucrpc.test.rs\");\n";
-        write(&package.join("src/lib.rs"), &(library.to_owned() + bindings));
+        write(&package.join("src/lib.rs"), library);
     }
     folder
 }
@@ -199,15 +190,11 @@ fn write_names(package: &Path, dependencies: &str) {
 static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
     let source = Source::chosen();
     let folder = write_packages(&source);
-    let rust = std::env::var_os("UCRPC_OUTSIDE_RUST").map(|rust| root().join(rust));
-    let target = root().join(format!("target/outside/{}{}", source.name(), if rust.is_some() { "-other" } else { "" }));
+    let target = root().join("target/outside").join(source.name());
     let run = |line: &str| {
-        let mut cargo = Command::new(rust.as_ref().map_or_else(|| env!("CARGO").into(), |rust| rust.join("cargo")));
-        // In CI, that is clippy, which belongs to one version of Rust.
+        let mut cargo = Command::new(env!("CARGO"));
+        // In CI, that is clippy.
         cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
-        if let Some(rust) = &rust {
-            cargo.env("RUSTC", rust.join("rustc")).env("RUSTDOC", rust.join("rustdoc"));
-        }
         let done = cargo.args(line.split(' ')).env("CARGO_TARGET_DIR", &target).current_dir(&folder).output();
         let done = done.expect("cargo starts");
         let said = String::from_utf8_lossy(&done.stderr);

@@ -1,9 +1,8 @@
 #!/bin/bash
-# Builds tests for aarch64 with the oldest supported Rust, and runs a short form of them in emulation, with UCX. A step of `cargo xtask test`.
+# Builds tests for aarch64, and runs a short form of them in emulation, with UCX. A step of `cargo xtask test`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 root=$PWD/target/aarch64
-rust=$PWD/target/tools/rust/bin
 
 # UCX and what it needs, unpacked and not installed. Debian's tools think that this is another machine.
 if [ ! -e "$root/unpacked" ]; then
@@ -20,13 +19,10 @@ if [ ! -e "$root/unpacked" ]; then
     touch "$root/unpacked"
 fi
 
-# In CI, that is the clippy of another compiler.
-unset RUSTC_WORKSPACE_WRAPPER
-export RUSTC=$rust/rustc CARGO_TARGET_DIR=$PWD/target/msrv CARGO_BUILD_TARGET=aarch64-unknown-linux-gnu
+export CARGO_BUILD_TARGET=aarch64-unknown-linux-gnu
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$PWD/target/tools/rust-aarch64
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
-"$rust/cargo" test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-proto -p ucrpc-transport -p contract-alone --lib --test load --bench contract-alone \
+cargo test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-proto -p ucrpc-transport -p contract-alone --lib --test load --bench contract-alone \
     2>&1 | tee "$root/log"
 
 # The tests start themselves, so the kernel must know programs for aarch64. Only these processes see that. On several CPUs, QEMU

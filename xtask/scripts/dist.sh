@@ -1,9 +1,9 @@
 #!/bin/bash
-# dist.sh [ARCHITECTURE...]: makes the files of a release in target/dist, and checks them. It publishes nothing.
-# `cargo xtask dist` installs the compilers and runs it. They come with an old glibc, so no container is needed.
+# Makes the files of a release for this host's architecture in target/dist, and checks them. It publishes nothing.
+# `cargo xtask dist` installs the C compiler and runs it. That comes with an old glibc, so no container is needed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-[ $# -gt 0 ] || set -- x86_64 aarch64
+architecture=$(uname -m)
 glibc=2.28
 root=$PWD
 work=$root/target/dist-build
@@ -105,11 +105,10 @@ test_wheel() ( # ARCHITECTURE
     cargo build --quiet --locked --target-dir "$work" -p ucrpc-python-peer
     python3 -m venv --clear "$work/tests"
     "$work/tests/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt "$out"/*"$1.whl"
-    # This checkout has no history, from which the earlier release's wheel could be built.
-    UCRPC_PEERS=$work/debug "$work/tests/bin/pytest" --quiet --ignore test_released.py -k 'not 768573b6 and not b3e077ae'
+    UCRPC_PEERS=$work/debug "$work/tests/bin/pytest" --quiet
 )
 
-# Uses the files of this machine's architecture as somebody without Rust would.
+# Uses the files as somebody without Rust would.
 try() (
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
@@ -133,19 +132,17 @@ mkdir -p "$out"
 enter_checkout
 test -x "$work/venv/bin/pip" || python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r xtask/scripts/dist-requirements.txt
-export PATH=$work/venv/bin:$root/target/tools/rust-dist/bin:$PATH
+export PATH=$work/venv/bin:$PATH
 unset CARGO RUSTC CARGO_TARGET_DIR RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 crates
 sdist
-for architecture; do
-    use_gcc "$architecture"
-    wheel "$architecture"
-    [ "$architecture" != "$(uname -m)" ] || test_wheel "$architecture"
-    archive "$architecture" . ucrpc-cli ucrpc
-    archive "$architecture" raft ucblk ucblk
-    [ "$architecture" != "$(uname -m)" ] || try "$architecture"
-done
+use_gcc "$architecture"
+wheel "$architecture"
+test_wheel "$architecture"
+archive "$architecture" . ucrpc-cli ucrpc
+archive "$architecture" raft ucblk ucblk
+try "$architecture"
 twine check --strict "$out"/*.whl "$out/ucrpc-$version.tar.gz"
 
 # The folder gets its name only when all is there.

@@ -7,6 +7,9 @@ export CARGO_TARGET_DIR="$PWD/target"
 sh xtask/scripts/readme-program.sh target/readme
 test "$(cargo run --manifest-path target/readme/Cargo.toml)" = "1048576 bytes over tcp"
 
+cargo check --locked --all-features -p ucrpc -p ucrpc-http -p ucrpc-names -p ucrpc-net
+cargo check --locked --manifest-path raft/Cargo.toml -p ucrpc-openraft
+
 cargo build --locked -p ucrpc-cli
 target/debug/ucrpc doctor 2>&1 | grep 'needs Linux'
 target/debug/ucrpc perf server --listen auto://127.0.0.1:7471 &

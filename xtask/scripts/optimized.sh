@@ -4,7 +4,7 @@
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 export CARGO_TARGET_DIR="$root/target/optimized"
-# As a wrapper, clippy switches off the optimisations of MIR, and with them the miscompilation that one of the tests looks for.
+# As a wrapper, clippy switches off the optimisations of MIR.
 unset RUSTC_WORKSPACE_WRAPPER
 
 cargo=$1

@@ -126,7 +126,7 @@ doctor() {
 
 case ${UCRPC_RDMA_SUITES:-all} in
 all)
-    suites="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red"
+    suites="wake close contract rpc remapped registration packets ports doctor tonic bytes faults red"
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc remapped registration packets red ports" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
@@ -157,7 +157,6 @@ run_suite() {
         suite 'heads that fill a packet' processes "verbs/heads/${UCRPC_RDMA_SHORT:+ucx-ud}" ;;
     ports) suite 'ports that come and go' processes ${UCRPC_RDMA_SHORT:+--exact} "verbs/ports/${UCRPC_RDMA_SHORT:+late}" ;;
     doctor) if doctor; then echo 'rdma: the doctor: ok'; else echo 'rdma: the doctor: FAILED'; bad=1; fi ;;
-    released) suite 'the releases' processes --ignored verbs/released/ ;;
     tonic)
         for tls in rc ud; do
             suite "tonic over $tls" env UCX_TLS="$tls" UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored

@@ -1,7 +1,7 @@
 #!/bin/bash
 # xtask/scripts/rdma.sh: builds the tests and runs them over RDMA in guests with Soft-RoCE, in one and between two; `cargo xtask test --rdma` runs it.
 # UCRPC_RDMA_ALL=1: all of RPC also under emulation.
-# UCRPC_RDMA_SUITES="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red nodes rails": only these.
+# UCRPC_RDMA_SUITES="wake close contract rpc remapped registration packets ports doctor tonic bytes faults red nodes rails": only these.
 # UCRPC_RDMA_BACKENDS=ucx-ud: contract and rpc only over this. UCRPC_RDMA_CASES="frames_come_back_unchanged": of these suites only these cases.
 # UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": the builds of UCX to test next to the system's. The default is conda-forge's 1.22, and in the
 #   long form also its 1.16. micromamba installs them below target/tools.
@@ -9,7 +9,7 @@
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
 #
-# What the suites check. The short form leaves out doctor, released, faults, rails, wake, tonic and bytes.
+# What the suites check. The short form leaves out doctor, faults, rails, wake, tonic and bytes.
 # - contract, rpc: The cases of every other transport pass over RC and UD, and large bodies travel as RDMA reads. Under emulation, rpc runs
 #   only a selection of cases that do not measure time, unless you set UCRPC_RDMA_ALL=1.
 # - remapped: The right bytes arrive when new memory appears at an old address, after a plain munmap system call and with a second UCX in
@@ -19,7 +19,6 @@
 # - ports: A port that comes up late is used. In the long form, a channel moves to it within 35 s, a third card goes down and up, and a
 #   channel avoids a path that drops full packets.
 # - doctor: ucrpc doctor reports no error on a machine that has two cards, when UCX_NET_DEVICES names only one.
-# - released: Each release exchanges frames and calls with this build over RC, as the client and as the server.
 # - faults: ucrpc handles a path that is cut, lossy or slow, a killed peer, a link that is down, a removed device, a peer in a container,
 #   and each reason to fall back to TCP.
 # - nodes: Between two guests, auto:// chooses RDMA and the tool works. ucrpc notices a pulled cable, and a host that loses power.
@@ -46,7 +45,6 @@ if [ -z "${UCRPC_RDMA_UCX+set}" ]; then
         UCRPC_RDMA_UCX="$UCRPC_RDMA_UCX $prefix/lib"
     done
 fi
-case " ${UCRPC_RDMA_SUITES:-all}${UCRPC_RDMA_SHORT:+ short} " in " all " | *" released "*) sh xtask/scripts/released.sh ;; esac
 # Built here: the guest is slow. They are copied because a later build may remove them.
 # All at once, and with the features of `cargo test --workspace`, so that little is built twice.
 cargo test --workspace --lib --test contract --test rpc --test ordinary --test two_process --test call --test exit --test net --no-run 2>&1 | tee "$share/log"

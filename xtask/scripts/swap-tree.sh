@@ -1,6 +1,6 @@
 #!/bin/sh
 # swap-tree.sh VERSION...: swaps tonic in tests/swap as docs/tonic.md says, and runs that program.
-# A VERSION is one of tonic, or `locked` for that of the program's lock file, or `newest`.
+# A VERSION is `locked` for the versions of the program's lock file, or `newest`.
 set -eu
 cd "$(dirname "$0")/../.."
 root=$PWD
@@ -24,17 +24,9 @@ for version; do
 
     expected="log target: ucrpc_tonic
 etcd-client: gRPC
-swap-library: tunnel"
-    case $version in
-        0.14.[0-5]) sed -i '/# recent$/d' Cargo.toml ;;
-        *) expected="$expected
-vllm-proto: tunnel" ;;
-    esac
-    case $version in
-        locked) ;;
-        newest) cargo update --quiet ;;
-        *) sed -i "s/^tonic = \"0.14\"/tonic = \"=$version\"/" Cargo.toml ;;
-    esac
+swap-library: tunnel
+vllm-proto: tunnel"
+    [ "$version" = locked ] || cargo update --quiet
     cargo tree --quiet >/dev/null
     locked >../versions
     cp Cargo.lock ../plain.lock

@@ -2,8 +2,6 @@
 # tsan.sh COMMAND...: runs a `cargo test` under ThreadSanitizer, and any report is a failure. It builds the standard library too,
 # because the sanitizer would otherwise miss its locks and report races that do not exist.
 set -eu
-PATH=$PWD/target/tools/rust-sources/bin:$PATH
-# The wrapper of .ci/run belongs to another version of Rust.
 unset RUSTC_WORKSPACE_WRAPPER
 host=$(rustc -vV | sed -n 's/^host: //p')
 export RUSTC_BOOTSTRAP=1 RUSTFLAGS=-Zsanitizer=thread CARGO_UNSTABLE_BUILD_STD=std CARGO_PROFILE_DEV_DEBUG=line-tables-only

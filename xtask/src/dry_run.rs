@@ -125,8 +125,8 @@ impl<'a> Selection<'a> {
 mod tests {
     use super::Selection;
 
-    const LISTED: &str = "   Running unittests src/lib.rs (target/debug/deps/ucrpc_proto-12)\nspare::one: test\n\
-                          \x20  Running unittests src/lib.rs (target/debug/deps/ucrpc_transport-34)\nshm::two: test\n";
+    const LISTED: &str = "   Running unittests src/lib.rs (target/debug/build/ucrpc-proto/12/out/ucrpc_proto-12)\nspare::one: test\n\
+                          \x20  Running unittests src/lib.rs (target/debug/build/ucrpc-transport/34/out/ucrpc_transport-34)\nshm::two: test\n";
 
     #[test]
     fn a_filter_must_match_a_test_that_its_line_would_run() {

@@ -67,8 +67,8 @@ enum Command {
     Bindings,
     /// Builds the manual as a web site with navigation and search, in target/book/html
     Book,
-    /// Makes and checks the crates, wheels and archives of a release, in target/dist
-    Dist(dist::Args),
+    /// Makes and checks the crates, wheels and archives of a release for this host's architecture, in target/dist
+    Dist,
 }
 
 fn main() -> ExitCode {
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
         Command::RdmaReport(args) => rdma_report::run(&args),
         Command::Bindings => bindings::run(),
         Command::Book => book::run(),
-        Command::Dist(args) => dist::run(&args),
+        Command::Dist => dist::run(),
     };
     match result {
         Ok(code) => code,

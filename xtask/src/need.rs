@@ -143,53 +143,42 @@ pub(crate) const DENY: Need = conda("deny", "cargo-deny", || works("cargo-deny -
 pub(crate) const ACTIONLINT: Need = conda("actionlint", "actionlint", || works("actionlint --version"));
 /// Its configuration and its anchors change between minor versions.
 pub(crate) const MDBOOK: Need = conda("mdbook", "mdbook=0.5", || works("mdbook --version | grep -F v0.5."));
-/// The oldest Rust that builds the libraries. It uses the system's C compiler, so it needs none of conda's.
-pub(crate) const OLD_RUST: Need = conda("rust", "--no-deps rust=1.85 rust-std-x86_64-unknown-linux-gnu=1.85", || {
-    works("target/tools/rust/bin/rustc --version")
+pub(crate) const AARCH64_TARGET: Need =
+    user("rustup target add aarch64-unknown-linux-gnu", || has_target("aarch64-unknown-linux-gnu"));
+pub(crate) const FOREIGN_TARGETS: Need = user("rustup target add aarch64-apple-darwin x86_64-pc-windows-msvc", || {
+    has_target("aarch64-apple-darwin") && has_target("x86_64-pc-windows-msvc")
 });
-pub(crate) const OLD_RUST_FOR_AARCH64: Need =
-    conda("rust-aarch64", "--no-deps rust-std-aarch64-unknown-linux-gnu=1.85", || {
-        tools().join("rust-aarch64/lib/rustlib").is_dir()
-    });
-/// A compiler with the standard libraries of macOS and Windows.
-pub(crate) const FOREIGN_RUST: Need = conda(
-    "rust-foreign",
-    "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-std-aarch64-apple-darwin=1.94.0 \
-     rust-std-x86_64-pc-windows-msvc=1.94.0",
-    || works("target/tools/rust-foreign/bin/rustc --version"),
-);
-/// A compiler that can build its standard library for ThreadSanitizer.
-pub(crate) const RUST_WITH_SOURCES: Need =
-    conda("rust-sources", "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-src=1.94.0", || {
-        tools().join("rust-sources/lib/rustlib/src").is_dir()
-    });
-/// A C compiler and linker for macOS that needs no SDK.
-pub(crate) const ZIG: Need = conda("zig", "zig=0.13", || works("target/tools/zig/bin/zig version"));
+/// The sources of the standard library, which is built again for ThreadSanitizer.
+pub(crate) const RUST_SOURCES: Need =
+    user("rustup component add rust-src", || works("test -d \"$(rustc --print sysroot)/lib/rustlib/src\""));
 /// gVisor.
 pub(crate) const RUNSC: Need = debian("runsc", || works("runsc --version"));
-/// The compiler of releases, with the standard libraries of both architectures.
-pub(crate) const DIST_RUST: Need = conda(
-    "rust-dist",
-    "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-std-aarch64-unknown-linux-gnu=1.94.0",
-    || works("target/tools/rust-dist/bin/rustc --version"),
-);
-/// The C compilers and linkers of releases, with the oldest glibc that a release runs on.
+/// The C compiler and linker of releases, with the oldest glibc that a release runs on.
 pub(crate) const DIST_GCC: Need = conda(
     "gcc-dist",
-    "gcc_impl_linux-64=14.3 gcc_impl_linux-aarch64=14.3 sysroot_linux-64=2.28 sysroot_linux-aarch64=2.28",
-    || works("target/tools/gcc-dist/bin/aarch64-conda-linux-gnu-gcc --version"),
+    cfg_select! {
+        target_arch = "aarch64" => "gcc_impl_linux-aarch64=14.3 sysroot_linux-aarch64=2.28",
+        _ => "gcc_impl_linux-64=14.3 sysroot_linux-64=2.28",
+    },
+    || works("target/tools/gcc-dist/bin/$(uname -m)-conda-linux-gnu-gcc --version"),
 );
 /// It installs what comes from conda-forge.
 pub(crate) const MICROMAMBA: Need = user("install micromamba", || works("micromamba --version"));
 pub(crate) const HISTORY: Need =
     user("git fetch --unshallow (an archive of the sources has no history: use a clone)", || {
-        works("git cat-file -e 'ec01c64^{commit}'")
+        works("git cat-file -e $(cat tests/released/commit)")
     });
-pub(crate) const MIRI: Need =
-    user("rustup +nightly component add miri rust-src", || works("cargo +nightly miri --version"));
+/// cargo refuses a nightly toolchain that is older than the workspace's `rust-version`.
+pub(crate) const MIRI: Need = user("rustup toolchain install nightly --component miri,rust-src", || {
+    works("cargo +nightly miri --version && rustc +nightly --version | grep -E '^rustc 1[.][0-9]{3}'")
+});
 pub(crate) const NAMESPACES: Need =
     user("run this step as root, or allow user namespaces", || works("unshare -nm true || unshare -Urnm true"));
 pub(crate) const ROOT: Need = user("run this step as root", || works("test \"$(id -u)\" = 0"));
+
+fn has_target(target: &str) -> bool {
+    works(&format!("test -d \"$(rustc --print target-libdir --target {target})\""))
+}
 
 /// Returns true if nobody can be asked, and everything must run.
 pub(crate) fn in_ci() -> bool {

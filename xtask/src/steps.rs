@@ -35,23 +35,28 @@ impl Tier {
     }
 }
 
-/// All steps, in the order in which they run.
-pub(crate) const TIERS: &[(Tier, &[Step])] = &[
-    (Tier::Default, default::STEPS),
-    (Tier::Lints, lints::STEPS),
-    (Tier::Ci, ci::STEPS),
-    (Tier::All, long::STEPS),
-    (Tier::ByName, long::BY_NAME),
-];
-
-pub(crate) fn all() -> impl Iterator<Item = &'static Step> {
-    TIERS.iter().flat_map(|(_, steps)| *steps)
+/// Steps that belong together. On the command line, its name stands for all of them.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(crate) name: &'static str,
+    /// What its steps check.
+    pub(crate) about: &'static str,
+    pub(crate) steps: &'static [Step],
 }
 
-/// Other names on the command line, each with the step that has its checks.
-pub(crate) const ALIASES: &[(&str, &str)] = &[("packages", "msrv"), ("bindgen", "link"), ("valgrind", "san-ucx")];
+/// All steps, in the order in which they run.
+pub(crate) const TIERS: &[(Tier, &[Group])] = &[
+    (Tier::Default, &[Group { name: "core", about: "the libraries, on every transport", steps: default::STEPS }]),
+    (Tier::Lints, &[Group { name: "lints", about: "the form of the sources", steps: lints::STEPS }]),
+    (Tier::Ci, ci::GROUPS),
+    (Tier::All, &[Group { name: "long", about: "what takes too long for each commit", steps: long::STEPS }]),
+    (Tier::ByName, &[Group { name: "plain", about: "what cargo runs without xtask", steps: long::BY_NAME }]),
+];
 
-/// The name of the step that `name` stands for.
-pub(crate) fn resolve(name: &str) -> &str {
-    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, step)| step)
+pub(crate) fn groups() -> impl Iterator<Item = &'static Group> {
+    TIERS.iter().flat_map(|(_, groups)| *groups)
+}
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Step> {
+    groups().flat_map(|group| group.steps)
 }

@@ -14,7 +14,7 @@ use crate::{
     report,
     run::{self, Fault, Mode},
     steps::{
-        self, SEED, Step, Tier,
+        self, Group, SEED, Step, Tier,
         release::{self, Form},
     },
 };
@@ -24,7 +24,7 @@ use crate::{
 #[command(after_help = after_help())]
 #[command(group = clap::ArgGroup::new("choice").args(["quick", "ci", "all", "for_release", "rdma"]))]
 pub(crate) struct Args {
-    /// Adds format, clippy, the documentation and the API list: what should pass before each commit
+    /// Adds format, clippy and the API documentation: what should pass before each commit
     #[arg(long)]
     quick: bool,
     /// Adds the steps of CI, which need root, servers and a virtual machine
@@ -51,13 +51,19 @@ pub(crate) struct Args {
     /// Neither installs nor downloads what is missing
     #[arg(long)]
     no_install: bool,
-    /// The steps to run instead of a tier, in their long form; with --ci, in the form that CI runs
-    #[arg(value_name = "STEP", value_parser = names())]
+    /// Says what the chosen steps check, and runs none
+    #[arg(long)]
+    list: bool,
+    /// The steps or groups to run instead of a tier, in their long form; with --ci, in the form that CI runs
+    #[arg(value_name = "STEP", value_parser = names(), hide_possible_values = true)]
     steps: Vec<String>,
 }
 
 /// How many lines of a failed build are printed again before the summary, because a log may keep only its end.
 const REPEATED_LINES: usize = 20;
+
+/// How many names of steps `--help` prints in one line.
+const NAMES_IN_A_LINE: usize = 10;
 
 /// Tests count upwards from the first seed in 32 bits.
 const MAX_SEED: u32 = 1_000_000_000;
@@ -67,24 +73,19 @@ fn fresh_seed() -> u32 {
 }
 
 fn names() -> Vec<&'static str> {
-    steps::all().map(|step| step.name).chain(steps::ALIASES.iter().map(|(alias, _)| *alias)).collect()
+    steps::all().map(|step| step.name).chain(steps::groups().map(|group| group.name)).collect()
 }
 
 fn after_help() -> String {
-    let tier = |(tier, steps): &(Tier, &[Step])| {
-        let rows: String = steps.iter().map(|step| format!("  {:<13} {}\n", step.name, step.about)).collect();
-        format!("{}:\n{rows}", tier.title())
+    let row = |group: &Group| {
+        let names = Vec::from_iter(group.steps.iter().map(|step| step.name));
+        let lines: String =
+            names.chunks(NAMES_IN_A_LINE).map(|line| format!("{:12}{}\n", "", line.join(" "))).collect();
+        format!("  {:<10}{}:\n{lines}", group.name, group.about)
     };
-    let tiers = steps::TIERS.iter().map(tier).collect::<Vec<_>>().join("\n");
-    let aliases: String =
-        steps::ALIASES.iter().map(|(alias, step)| format!("  {alias:<13} the long form of {step}\n")).collect();
-    let of_release =
-        |form| Vec::from_iter(release::STEPS.iter().filter(|(_, it)| *it == form).map(|(name, _)| *name)).join(", ");
-    format!(
-        "{tiers}\nOther names:\n{aliases}\n--for-release runs the short forms of {},\nand the long forms of {}.",
-        of_release(Form::Short),
-        of_release(Form::Long)
-    )
+    let tier =
+        |(tier, groups): &(Tier, &[Group])| format!("{}:\n{}", tier.title(), String::from_iter(groups.iter().map(row)));
+    steps::TIERS.iter().map(tier).collect()
 }
 
 impl Args {
@@ -93,9 +94,11 @@ impl Args {
             return release::STEPS.iter().filter_map(|(name, _)| steps::all().find(|it| it.name == *name)).collect();
         }
         if self.rdma || !self.steps.is_empty() {
-            let is_named =
-                |name| self.steps.iter().any(|named| steps::resolve(named) == name) || (self.rdma && name == "rdma");
-            return steps::all().filter(|step| is_named(step.name)).collect();
+            let is_named = |name| self.steps.iter().any(|named| named == name) || (self.rdma && name == "rdma");
+            let of_group = |group: &'static Group| {
+                group.steps.iter().filter(move |step| is_named(group.name) || is_named(step.name))
+            };
+            return steps::groups().flat_map(of_group).collect();
         }
         let is_chosen = |tier| match tier {
             Tier::Default => !self.only,
@@ -104,7 +107,8 @@ impl Args {
             Tier::All => self.all,
             Tier::ByName => false,
         };
-        steps::TIERS.iter().filter(|(tier, _)| is_chosen(*tier)).flat_map(|(_, steps)| *steps).collect()
+        let groups = steps::TIERS.iter().filter(|(tier, _)| is_chosen(*tier)).flat_map(|(_, groups)| *groups);
+        groups.flat_map(|group| group.steps).collect()
     }
 
     fn is_default_tier(&self) -> bool {
@@ -115,9 +119,7 @@ impl Args {
         if self.for_release {
             return release::STEPS.contains(&(step.name, Form::Long));
         }
-        // The short form may lack the checks that an alias stands for.
-        let has_alias = self.steps.iter().any(|named| named != step.name && steps::resolve(named) == step.name);
-        has_alias || self.all || self.rdma || !(self.steps.is_empty() || self.ci)
+        self.all || self.rdma || !(self.steps.is_empty() || self.ci)
     }
 
     /// Returns true if the exit code may be 0 although this step could not run.
@@ -152,6 +154,10 @@ struct Built {
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
+    if args.list {
+        args.chosen().iter().for_each(|step| println!("{:<13} {}", step.name, step.about));
+        return Ok(ExitCode::SUCCESS);
+    }
     if args.is_default_tier() {
         lean::restart_if_fresh()?;
     }
@@ -317,18 +323,11 @@ mod tests {
     }
 
     #[test]
-    fn the_step_names_of_the_releases_still_work() {
-        let names = "fmt clippy docs api wheels test users no-ucx rdma instructions link msrv packages aarch64 bindgen \
-                     tunnel http grpc cluster interop released stress hostile loom valgrind san san-ucx miri fuzz deny";
-        for name in names.split_whitespace() {
-            assert_eq!(chosen(name), [steps::resolve(name)]);
+    fn a_name_stands_for_one_step_or_for_one_group() {
+        assert_eq!(chosen("hosts loom"), ["wheels", "netns", "users", "loom"]);
+        for step in steps::all() {
+            assert_eq!(chosen(step.name), [step.name]);
+            assert!(steps::groups().all(|group| group.name != step.name), "{}", step.name);
         }
-    }
-
-    #[test]
-    fn an_alias_runs_the_long_form_even_with_ci() {
-        let Cli { args } = Cli::parse_from(["test", "--ci", "bindgen", "msrv"]);
-        let forms: Vec<_> = args.chosen().iter().map(|step| (step.name, args.is_long(step))).collect();
-        assert_eq!(forms, [("link", true), ("msrv", false)]);
     }
 }

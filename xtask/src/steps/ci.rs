@@ -1,16 +1,31 @@
-//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 65 minutes on two cores at 2.0 GHz.
+//! The steps that `--ci` adds. With the default steps and the lints, they must stay within 60 minutes on two cores.
 
 use super::{
+    Group,
     default::PROGRAMS_UNIT_TESTS,
     step::{FULL_COUNTS, Long, STEP, Step},
 };
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_RUST, GRPCIO, HAPROXY, HISTORY, IPROUTE,
-    LIBCLANG, MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, PROMETHEUS, PROTOC, RCLONE, REDIS,
-    ROOT, SHELLCHECK, TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX, ZIG,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, LIBCLANG,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, PROTOC, RCLONE, REDIS, ROOT, SHELLCHECK,
+    TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
 };
 
-pub(super) const STEPS: &[Step] = &[
+pub(super) const GROUPS: &[Group] = &[
+    Group { name: "rest", about: "the tests that the default steps leave out", steps: REST },
+    Group {
+        name: "hosts",
+        about: "processes on several hosts, of several users, and with other versions of UCX",
+        steps: HOSTS,
+    },
+    Group { name: "cards", about: "RDMA on simulated cards and on Soft-RoCE", steps: CARDS },
+    Group { name: "peers", about: "clients, servers and name services that others wrote", steps: PEERS },
+    Group { name: "files", about: "scripts, licences, linking and the manual", steps: FILES },
+    Group { name: "products", about: "raft/, python/ and the programs of the last release", steps: PRODUCTS },
+    Group { name: "depth", about: "optimised code, all interleavings, and the fuzz targets", steps: DEPTH },
+];
+
+const REST: &[Step] = &[
     Step {
         name: "suites",
         about: "all other test programs, and the contract and the RPC suite over the other backends",
@@ -20,7 +35,7 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --no-run",
             PROGRAMS_UNIT_TESTS,
             "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract -- --test-threads=$((2*$(nproc)))",
-            // Most cases wait, so more run than there are cores. The long form of `msrv` builds the programs outside the workspace.
+            // Most cases wait, so more run than there are cores. The step `packages` builds the programs outside the workspace.
             "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- \
              --test-threads=$((2*$(nproc))) --skip=the_programs_",
             "cargo test --workspace --test compare_hosts -- --ignored",
@@ -44,6 +59,9 @@ pub(super) const STEPS: &[Step] = &[
         long_adds: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::"],
         ..STEP
     },
+];
+
+const HOSTS: &[Step] = &[
     Step {
         name: "wheels",
         about: "processes with other versions of UCX, which this step downloads",
@@ -78,6 +96,9 @@ pub(super) const STEPS: &[Step] = &[
         ],
         ..STEP
     },
+];
+
+const CARDS: &[Step] = &[
     Step {
         name: "verbs",
         about: "on the simulated card: costs, paths, the demo, ucrpc fabric, tonic, the generated conversations, and the newest UCX",
@@ -165,6 +186,9 @@ pub(super) const STEPS: &[Step] = &[
         long: Long::Unsets("UCRPC_RDMA_SHORT"),
         ..STEP
     },
+];
+
+const PEERS: &[Step] = &[
     Step {
         name: "http",
         about: "curl and Prometheus with the pages and metrics of ucrpc-http",
@@ -201,44 +225,16 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
-        name: "elsewhere",
-        about: "ucrpc-tonic compiles for macOS and Windows, without the core",
-        needs: &[FOREIGN_RUST],
-        builds: &["sh xtask/scripts/tonic-elsewhere.sh"],
-        ..STEP
-    },
-    Step {
         name: "swap",
-        about: "one flag swaps the oldest and the newest tonic in a program and its libraries; the long form updates all of them",
+        about: "one flag swaps tonic in a program and its libraries; the long form also updates all of them first",
         needs: &[PROTOC],
-        builds: &["sh xtask/scripts/swap-tree.sh locked 0.14.0"],
-        long_adds: &["sh xtask/scripts/swap-tree.sh 0.14.6 newest"],
+        builds: &["sh xtask/scripts/swap-tree.sh locked"],
+        long_adds: &["sh xtask/scripts/swap-tree.sh newest"],
         ..STEP
     },
-    Step {
-        name: "floors",
-        about: "the published crates compile with the oldest versions of their dependencies; the long form adds ucrpc-openraft",
-        needs: &[VENV],
-        builds: &["sh xtask/scripts/floors.sh"],
-        long_adds: &["sh xtask/scripts/floors.sh raft"],
-        ..STEP
-    },
-    Step {
-        name: "macos",
-        about: "the README's program links for macOS; in the long form, the other crates compile for it, and Windows gets one error",
-        needs: &[FOREIGN_RUST, ZIG],
-        builds: &["sh xtask/scripts/foreign.sh link"],
-        long_adds: &["sh xtask/scripts/foreign.sh check", "sh xtask/scripts/foreign.sh windows"],
-        ..STEP
-    },
-    Step {
-        name: "released",
-        about: "today's build talks to the newest release and an older one, in both directions; in the long form, to each one",
-        needs: &[UCX, HISTORY],
-        lines: &["UCRPC_RELEASES=$(sh xtask/scripts/releases.sh) sh xtask/scripts/released.sh test"],
-        long: Long::Runs(&["sh xtask/scripts/released.sh test"]),
-        ..STEP
-    },
+];
+
+const FILES: &[Step] = &[
     Step {
         name: "scripts",
         about: "shellcheck and actionlint have no warnings",
@@ -274,21 +270,18 @@ pub(super) const STEPS: &[Step] = &[
         lines: &["cargo xtask book"],
         ..STEP
     },
+];
+
+const PRODUCTS: &[Step] = &[
     Step {
         name: "raft",
-        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU, ext4, the card and S3",
-        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY, PROMETHEUS, NEW_VERBS_UCX, IPROUTE, RCLONE],
-        builds: &[
-            "sh xtask/scripts/raft.sh build",
-            // This also checks the documentation.
-            "CARGO_TARGET_DIR=target/lint cargo run --quiet -p xtask --features api -- api --check --raft",
-            "sh xtask/scripts/raft-released.sh",
-        ],
+        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, fio, QEMU, ext4, the card and S3",
+        needs: &[UCX, ROOT, CURL, DISK_TOOLS, PROMETHEUS, NEW_VERBS_UCX, IPROUTE, RCLONE],
+        builds: &["sh xtask/scripts/raft.sh build"],
         lines: &["sh xtask/scripts/raft.sh test", "bash xtask/scripts/raft-backups.sh", "cargo xtask dry-run --raft"],
         long: Long::Runs(&[
             // It needs tonic, and with that other features of most dependencies.
-            "cd raft && cargo clippy --locked -p raft-bench --all-targets -- -D warnings",
-            "UCRPC_LONG=1 sh xtask/scripts/raft-released.sh",
+            "cd raft && CARGO_BUILD_WARNINGS=deny cargo clippy --locked -p raft-bench --all-targets",
             "UCRPC_LONG=1 sh xtask/scripts/raft.sh test",
             "bash xtask/scripts/raft-backups.sh",
         ]),
@@ -297,7 +290,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "python",
         about: "the Python package: lints, types, and pytest with Rust peers, uvloop and a simulated GPU; the long form adds fuzzing and models",
-        needs: &[UCX, VENV, CURL, ETCD, HISTORY, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
+        needs: &[UCX, VENV, CURL, ETCD, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",
@@ -313,6 +306,25 @@ pub(super) const STEPS: &[Step] = &[
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
         ..STEP
     },
+    Step {
+        name: "released",
+        about: "the last release's examples and manual run against this build, and its tool and today's call each other",
+        needs: &[UCX, HISTORY, VENV, VERBS_UCX, VERBS_HEADERS],
+        long_needs: &[TORCH, CXX],
+        builds: &["sh xtask/scripts/released.sh build"],
+        lines: &[
+            "sh xtask/scripts/released.sh rust",
+            "cargo test --workspace --test released -- --ignored --skip=over_rdma",
+            "cargo xtask card prlimit --memlock=1073741824 cargo test --workspace --test released -- --ignored over_rdma",
+            "sh xtask/scripts/python.sh build",
+            "sh xtask/scripts/released.sh python",
+        ],
+        long_adds: &["sh xtask/scripts/python.sh torch", "sh xtask/scripts/released.sh torch"],
+        ..STEP
+    },
+];
+
+const DEPTH: &[Step] = &[
     Step {
         name: "optimized",
         about: "with optimised core crates: the contract, the generated conversations with faults, and a function that Rust 1.95 has \
@@ -347,21 +359,6 @@ pub(super) const STEPS: &[Step] = &[
             "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-proto -p ucrpc-transport --lib \
                    --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
                    --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
-        ],
-        ..STEP
-    },
-    Step {
-        name: "msrv",
-        about: "the oldest supported Rust compiles the libraries and the tool; the long form runs the tool and the README's \
-                program, which that Rust builds from the packages, and this one from a git URL",
-        needs: &[OLD_RUST],
-        long_needs: &[HISTORY],
-        builds: &["sh xtask/scripts/msrv.sh"],
-        long_adds: &[
-            "sh xtask/scripts/package.sh",
-            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
-             cargo test --workspace --test outside",
-            "UCRPC_OUTSIDE_GIT=1 cargo test --workspace --test outside",
         ],
         ..STEP
     },

@@ -1,6 +1,4 @@
 //! The steps of plain `cargo xtask test`. They share one debug build, and take at most ten minutes on two cores with it.
-//!
-//! The libraries of the released programs have no tests, but `--lib` and `--doc` would each build them. The step `suites` checks them.
 
 use super::step::{Long, STEP, Step};
 use crate::{card, need::ANY_UCX};

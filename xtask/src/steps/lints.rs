@@ -6,10 +6,11 @@ pub(super) const STEPS: &[Step] = &[
     Step { name: "fmt", about: "the sources are formatted", builds: &["cargo fmt --all --check"], ..STEP },
     Step { name: "clippy", about: "clippy has no warnings", lines: &["sh xtask/scripts/clippy.sh"], ..STEP },
     Step {
-        name: "api",
-        about: "the documentation of the libraries has no warnings, and tests/api lists their public API as it is",
-        builds: &["CARGO_TARGET_DIR=target/lint cargo build --quiet -p xtask --features api"],
-        lines: &["target/lint/debug/xtask api --check"],
+        name: "docs",
+        about: "the API documentation, also of the tools, builds without warnings",
+        // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
+        builds: &["CARGO_TARGET_DIR=target/lint CARGO_BUILD_WARNINGS=deny cargo doc --workspace --no-deps --lib \
+                   --bin xtask --bin instructions --example hello"],
         ..STEP
     },
 ];

@@ -2,19 +2,28 @@
 
 use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, FREE_THREADED_PYTHON, GUEST_KERNEL, GUEST_TOOLS,
-    HISTORY, IPERF, IPROUTE, ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES, NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, OLD_RUST,
-    OLD_RUST_FOR_AARCH64, PIP, POSTGRES, REDIS, ROOT, RUNSC, RUST_WITH_SOURCES, UCX, VALGRIND, VENV, VERBS,
+    AARCH64_TARGET, AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_TARGETS,
+    FREE_THREADED_PYTHON, GUEST_KERNEL, GUEST_TOOLS, IPERF, IPROUTE, ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES,
+    NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, PIP, POSTGRES, REDIS, ROOT, RUNSC, RUST_SOURCES, UCX, VALGRIND, VENV, VERBS,
     VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
     Step {
-        name: "docs",
-        about: "the pages of the documentation, also of the tools, build without warnings",
-        // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
-        builds: &["CARGO_TARGET_DIR=target/lint RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib \
-                   --bin xtask --bin instructions --example hello"],
+        name: "packages",
+        about: "outside the checkout, the README's program and the tool build from the packaged crates and from a git URL, and run",
+        lines: &[
+            "sh xtask/scripts/package.sh",
+            "UCRPC_OUTSIDE_PACKAGES=target/package cargo test --workspace --test outside",
+            "UCRPC_OUTSIDE_GIT=1 cargo test --workspace --test outside",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "elsewhere",
+        about: "the libraries compile for macOS; ucrpc-tonic also compiles for Windows, where the core gives one error",
+        needs: &[FOREIGN_TARGETS],
+        builds: &["sh xtask/scripts/elsewhere.sh"],
         ..STEP
     },
     Step {
@@ -64,7 +73,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "portable-py",
         about: "Python's tests that need nothing of Linux, with the code for macOS",
-        needs: &[VENV, CURL, ETCD, HISTORY],
+        needs: &[VENV, CURL, ETCD],
         lines: &["sh xtask/scripts/python.sh build", "sh xtask/scripts/python.sh portable"],
         ..STEP
     },
@@ -92,15 +101,15 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "tonic",
-        about: "ucrpc-tonic builds with each of tonic's features, with the oldest tonic, and with the oldest Rust",
-        needs: &[OLD_RUST, VENV],
+        about: "ucrpc-tonic builds with each of tonic's features",
+        needs: &[VENV],
         builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/tonic-features.sh"],
         ..STEP
     },
     Step {
         name: "aarch64",
         about: "short suites of the bindings, the transport and its contract on an emulated aarch64",
-        needs: &[OLD_RUST, OLD_RUST_FOR_AARCH64, AARCH64_TOOLS],
+        needs: &[AARCH64_TARGET, AARCH64_TOOLS],
         lines: &["bash xtask/scripts/aarch64.sh"],
         ..STEP
     },
@@ -166,14 +175,14 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "python-nogil",
         about: "the Python package switches the GIL on in free-threaded Python, and does not crash if a user forces it off",
-        needs: &[VENV, HISTORY, FREE_THREADED_PYTHON],
+        needs: &[VENV, FREE_THREADED_PYTHON],
         lines: &["sh xtask/scripts/python.sh build", "sh xtask/scripts/python.sh free-threaded"],
         ..STEP
     },
     Step {
         name: "python-cuda",
         about: "Python's tests of devices with the oldest and the newest torch for CUDA, on a stand-in for NVIDIA's libraries",
-        needs: &[UCX, VENV, HISTORY, CXX, VERBS_UCX, VERBS_HEADERS],
+        needs: &[UCX, VENV, CXX, VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "sh xtask/scripts/python.sh build",
             "sh xtask/scripts/python.sh cuda-torch",
@@ -207,11 +216,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft-faults",
-        about: "a guest verifies ext4 on a volume of ucblk through an upgrade and six faults in a seeded order",
-        needs: &[UCX, ROOT, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, HISTORY],
+        about: "a guest verifies ext4 on a volume of ucblk through six faults in a seeded order",
+        needs: &[UCX, ROOT, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS],
         lines: &[
             "cd raft && cargo test --no-run",
-            "UCRPC_RELEASES=89063b0 sh xtask/scripts/raft-released.sh",
             "cd raft && UCBLK_FAULTS=1 cargo test --test cluster -- --ignored faults/run",
         ],
         ..STEP
@@ -303,14 +311,19 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "san",
-        about: "the queues and the rings of shared memory under AddressSanitizer, and the queues under ThreadSanitizer",
-        needs: &[RUST_WITH_SOURCES],
+        about: "the queues and the rings of shared memory under AddressSanitizer",
+        // The sanitizer's allocator cannot work without new mappings.
         lines: &[
-            // The sanitizer's allocator cannot work without new mappings.
             "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- queue:: spare:: shm:: \
-             --skip=without_descriptors_or_mappings",
-            "sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::",
+                  --skip=without_descriptors_or_mappings",
         ],
+        ..STEP
+    },
+    Step {
+        name: "san-threads",
+        about: "the queues under ThreadSanitizer",
+        needs: &[RUST_SOURCES],
+        lines: &["sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::"],
         ..STEP
     },
     Step {
