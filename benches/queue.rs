@@ -13,8 +13,8 @@ use std::{
 
 use measure::{Case, Cpus, Figures, RoundTrips, Rounds, pin};
 use ucrpc::transport::{
+    __private::queue::{Limits, Receiver, Sender, bounded},
     Frame,
-    queue::{Limits, Receiver, Sender, bounded},
 };
 use util::Options;
 

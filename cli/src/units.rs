@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 pub(crate) use measure::{number, rate_name, size_name};
-use ucrpc::raw::codec::MAX_MESSAGE_SIZE;
+use ucrpc::raw::__private::MAX_MESSAGE_SIZE;
 
 /// Longest time that an option accepts, seconds: a day.
 const MAX_SECONDS: f64 = 86_400.0;

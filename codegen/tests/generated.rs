@@ -8,27 +8,36 @@ mod test {
     include!("snapshots/ucrpc.test.rs");
 }
 
+#[path = "../../rpc/tests/util/frames.rs"]
+mod frames;
+
 use std::future::{Ready, ready};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use frames::{decode_request, encode_request, encode_response};
 use test::echo_service_client::EchoServiceClient;
 use test::echo_service_server::{DESCRIPTOR, EchoService, EchoServiceServer};
 use test::http_empty_v2_server::{HttpEmptyV2, HttpEmptyV2Server};
 use test::result_client::ResultClient;
 use test::result_server::ResultServer;
 use test::{EchoRequest, EchoResponse, Kinds, shared};
+use ucrpc::raw;
+use ucrpc::raw::__private::frames::{received, response};
 use ucrpc::raw::call::{CallOptions, CallStats, Inherited, MethodName, RawResponse, Reply, Trace};
 use ucrpc::raw::client::{Call, RawCall, RawCaller};
-use ucrpc::raw::codec::{
-    AttemptMeta, ChecksumType, CompressType, MAX_MESSAGE_SIZE, decode_request, decode_response, encode_request,
-    encode_response,
-};
 use ucrpc::raw::service::RegisterError;
-use ucrpc::raw::wire::{Limits, MessageBuf, PrpcHead, Step, StreamSettings, parse};
-use ucrpc::raw::{CallContext, Code, Deadline, Registry, Service, Status, Streaming};
+use ucrpc::raw::{__private::Registry, CallContext, Code, Deadline, Service, Status, Streaming};
+use ucrpc::raw::{
+    __private::wire::{PrpcHead, Step, parse},
+    wire::{Limits, MessageBuf, StreamSettings},
+};
+use ucrpc::raw::{
+    __private::{AttemptMeta, MAX_MESSAGE_SIZE},
+    codec::{ChecksumType, CompressType},
+};
 
 /// Carries calls to a registry as frames, and keeps the last ones.
 #[derive(Clone)]
@@ -56,11 +65,11 @@ impl InMemory {
         let attempt = AttemptMeta { correlation_id, authentication_data: Some(b"secret"), ..AttemptMeta::default() };
         let head = encode_request(&call.method, call.message, &call.options, attempt, started, &self.limits)?;
         let request = Bytes::from([head.bytes, call.options.attachment.clone().into_bytes()].concat());
-        let response = self.serve(request.clone());
-        *self.frames.lock().unwrap() = (request, response.clone());
-        let (head, message, attachment) = split(&response, &self.limits);
+        let answer = self.serve(request.clone());
+        *self.frames.lock().unwrap() = (request, answer.clone());
+        let (head, message, attachment) = split(&answer, &self.limits);
         assert_eq!(head.meta.correlation_id, correlation_id);
-        let mut raw = decode_response(&head.meta, message, attachment, MAX_MESSAGE_SIZE)?;
+        let mut raw = response(&head.meta, message, attachment, MAX_MESSAGE_SIZE)?;
         raw.stats = CallStats::from(started.elapsed());
         Ok(raw)
     }
@@ -71,7 +80,7 @@ impl InMemory {
         let request = meta.request.expect("a request");
         let resolved = self.registry.resolve(request.service_name, request.method_name);
         let name = MethodName::new(request.service_name.to_owned(), request.method_name.to_owned());
-        let context = CallContext::from_request(name, &meta, &request, attachment.clone(), Instant::now());
+        let context = received(name, &meta, attachment.clone());
         let reply = match resolved {
             Err(status) => Reply { result: Err(status), context },
             Ok((service, method)) => match decode_request(&meta, message, &attachment, MAX_MESSAGE_SIZE) {
@@ -85,7 +94,7 @@ impl InMemory {
             },
         };
         let (head, attachment) = encode_response(reply, meta.correlation_id, &self.limits);
-        [head.bytes, attachment.into_bytes()].concat().into()
+        [head, attachment.into_bytes()].concat().into()
     }
 }
 

@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {
-    _ = ucrpc_http::fuzz::check(data);
+    _ = ucrpc_http::__private::check(data);
 });

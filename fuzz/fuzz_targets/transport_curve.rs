@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ucrpc_transport::proto::curve::{self, Command, Features, Header};
+use ucrpc_transport::__private::proto::curve::{self, Command, Features, Header};
 
 fuzz_target!(|bytes: &[u8]| {
     let (header, payload) = bytes.split_at(bytes.len().min(curve::HEADER));

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ucrpc_transport::proto::{batch, control, header, part::Part};
+use ucrpc_transport::__private::proto::{batch, control, header, part::Part};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok((read, used)) = header::decode(bytes) {

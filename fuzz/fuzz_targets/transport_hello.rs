@@ -4,13 +4,13 @@
 
 use libfuzzer_sys::fuzz_target;
 use ucrpc_transport::{
-    FallbackReason,
-    proto::{
+    __private::proto::{
         auth::{ClusterKey, LEN, Transcript, Trust},
         header::Credit,
         hello::{self, Decoded, LaneSets, Message, UcxInfo},
         negotiate::{self, Ability, Local, Policy},
     },
+    FallbackReason,
 };
 
 fn info() -> UcxInfo {

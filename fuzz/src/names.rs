@@ -16,5 +16,5 @@ pub fn server_list(bytes: &[u8]) -> usize {
 
 /// No parser of etcd, Consul, Nacos or their names panics. Returns how many servers they found.
 pub fn name_service(bytes: &[u8]) -> usize {
-    ucrpc_names::parse_with_all(bytes)
+    ucrpc_names::__private::parse_with_all(bytes)
 }

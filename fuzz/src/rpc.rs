@@ -2,17 +2,17 @@
 //!
 //! The fuzz targets use them, and so does `rpc/tests/corpus.rs`, which replays `corpus/`.
 
-use std::time::Instant;
-
 use bytes::Bytes;
+use ucrpc_rpc::__private::PrpcFramer;
+use ucrpc_rpc::__private::frames;
+use ucrpc_rpc::__private::wire::stream::{Stream, StreamConfig};
 use ucrpc_rpc::__private::{check_plain, check_sequence, reencode_control, unpack};
 use ucrpc_rpc::call::MethodName;
-use ucrpc_rpc::codec::{CompressType, decode_request, decode_response};
-use ucrpc_rpc::wire::stream::{Stream, StreamConfig};
-use ucrpc_rpc::wire::{
-    Limits, MessageBuf, MetaError, RpcMeta, Step, StreamFrameMeta, StreamSettings, WireError, parse,
+use ucrpc_rpc::codec::CompressType;
+use ucrpc_rpc::{
+    __private::wire::{MetaError, RpcMeta, Step, StreamFrameMeta, WireError, parse},
+    wire::{Limits, MessageBuf, StreamSettings},
 };
-use ucrpc_rpc::{CallContext, PrpcFramer};
 use ucrpc_transport::framing::{Cut, Framer};
 
 /// The limit for a decompressed message. It is small, so that the fuzzer finds ways to exceed it.
@@ -48,15 +48,17 @@ pub fn prpc(data: &[u8]) {
             let Some(frame) = whole else { return };
             let message = Bytes::copy_from_slice(&frame[layout.message_at()..layout.head_len()]);
             let attachment = Bytes::copy_from_slice(&frame[layout.head_len()..]);
-            if let Ok(message) = decode_request(&head.meta, message.clone(), &attachment, MAX_MESSAGE) {
+            if let Ok(how) = frames::check_request(&head.meta, &message, &attachment)
+                && let Ok(message) = how.decompress(message.clone(), MAX_MESSAGE)
+            {
                 assert!(message.len() <= MAX_MESSAGE);
             }
             if let Some(request) = &head.meta.request {
                 let name = MethodName::new(request.service_name.to_owned(), request.method_name.to_owned());
-                let context = CallContext::from_request(name, &head.meta, request, attachment.clone(), Instant::now());
+                let context = frames::received(name, &head.meta, attachment.clone());
                 assert_eq!(context.metadata().len(), head.meta.user_fields.len());
             }
-            if let Ok(response) = decode_response(&head.meta, message, attachment.clone(), MAX_MESSAGE) {
+            if let Ok(response) = frames::response(&head.meta, message, attachment.clone(), MAX_MESSAGE) {
                 assert!(response.message.len() <= MAX_MESSAGE && response.attachment == attachment);
             }
         }

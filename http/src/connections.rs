@@ -7,7 +7,7 @@ use std::{
 };
 
 use tokio::sync::oneshot;
-use ucrpc_transport::{Sender, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Sender};
 
 /// How many connections without a place may wait for their last answer. Beyond that, the oldest of them is aborted.
 const LEAVING: usize = 256;

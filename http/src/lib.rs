@@ -66,8 +66,7 @@ mod call;
 mod config;
 mod connections;
 #[cfg(all(feature = "grpc", feature = "json"))]
-#[doc(hidden)]
-pub mod fuzz;
+mod fuzz;
 #[cfg(feature = "grpc")]
 mod grpc;
 mod http1;
@@ -112,4 +111,11 @@ impl Protocol for Http {
         let (all, most) = (self.connections.clone(), self.max_connections);
         Box::pin(async move { http1::serve(connection, &visit, &all, most).await })
     }
+}
+
+/// What the fuzz targets need from this crate. It is not an API.
+#[cfg(all(feature = "grpc", feature = "json"))]
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::fuzz::check;
 }

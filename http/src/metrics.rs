@@ -16,7 +16,7 @@ use ucrpc_rpc::{
     Channel, Code,
     server::{Activity, Monitor, ServerStats},
 };
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::{__private::HeldBytes, Pool, Transport, log};
 
 use self::family::{Family, Labels, and, family};

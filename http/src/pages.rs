@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
 use ucrpc_rpc::{__private::workers_respond, Channel, server::Monitor};
-use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, lock::Mutex, ucx_report_so_far};
+use ucrpc_transport::{__private::Mutex, ConnectionInfo, Transport, UcxReport, ucx_report_so_far};
 
 use crate::{
     metrics::{self, FRESH, Latest, Names},

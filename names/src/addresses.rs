@@ -7,7 +7,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Condvar, PoisonError};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 /// Addresses that are older than this are looked up again by the next request.
 const MAX_AGE: Duration = Duration::from_secs(5);

@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 
 use ucrpc_rpc::cluster::ResolveError;
+use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::Tls;
-use ucrpc_transport::lock::Mutex;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, Transport, TransportAdapter,
 };

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use ucrpc_rpc::cluster::{Feed, Resolver, parse_list, shared_watch};
+use ucrpc_rpc::{
+    __private::shared_watch,
+    cluster::{Feed, Resolver, parse_list},
+};
 
 use crate::etcd::Selection;
 use crate::name::Kind;

@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ucrpc_transport::{Address, Connection, ConnectionConfig, Dispatcher, Error, ErrorKind, HostPort, lock::Mutex};
+use ucrpc_transport::{
+    __private::Mutex, Address, Connection, ConnectionConfig, Dispatcher, Error, ErrorKind, HostPort,
+};
 
 use crate::dispatchers;
 

@@ -70,7 +70,7 @@ mod wire;
 use std::{io, time::Duration};
 
 use ucrpc_transport::__private::{for_outages, outage};
-use ucrpc_transport::{ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, ConnectionConfig, DispatcherConfig, Dispatchers, Placement};
 
 pub use self::{address::ToSocketAddrs, listener::TcpListener, socket::TcpSocket, stream::TcpStream};
 pub use ucrpc_transport::{Address, ConnectionInfo, FallbackReason, Keepalive, Transport};

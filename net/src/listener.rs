@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_core::Stream;
-use ucrpc_transport::{Address, Dispatcher, ListenConfig, Listener, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Address, Dispatcher, ListenConfig, Listener};
 
 use crate::{TcpStream, ToSocketAddrs, config, dispatchers};
 

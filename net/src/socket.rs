@@ -11,7 +11,7 @@ use std::{
 };
 
 use socket2::Socket;
-use ucrpc_transport::{Address, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Address};
 
 use self::redial::Redial;
 use crate::{TcpListener, TcpStream, config, dial::connect};

@@ -10,8 +10,11 @@ use pyo3::prelude::*;
 use ucrpc::{
     MemoryRegion,
     raw::{
-        __private::BatchControl,
-        wire::{Limits, Step, parse},
+        __private::{
+            BatchControl,
+            wire::{Step, parse},
+        },
+        wire::Limits,
     },
     transport::{__private::PerProcess, Announcement, ConnectionConfig, Planner, RecvPlan},
 };

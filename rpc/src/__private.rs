@@ -1,21 +1,49 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
+pub mod frames;
 pub mod tunnel;
 
+pub use crate::call::decode::{decode_request_message, decode_response_message};
+pub use crate::call::encode::AttemptMeta;
 pub use crate::call::interrupt::Interrupted;
 use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
+pub use crate::client::balance::shared_watch;
 pub use crate::client::ending::CallEnd;
+pub use crate::client::interceptor::{Interceptors, Seen};
+pub use crate::codec::checksum::crc32c_value;
+pub use crate::codec::compress::{CompressError, DecompressError};
 use crate::server::{Calls, Monitor, Stopping};
+pub use crate::service::Registry;
 pub use crate::side::{force_flows, ignore_stalls};
 pub use crate::streaming::message_batch::MessageBatch;
+pub use crate::streaming::messages::LateMetadata;
 pub use crate::streaming::piped::Outgoing;
 use crate::streaming::{Outflow, RawRequests, ServedStream, Streaming};
-pub use crate::streams::BatchControl;
+pub use crate::streams::{BatchControl, PrpcFramer};
 pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 pub use crate::wire::sequence::check_sequence;
+
+/// The frames of brpc's protocol, and the state machine of a stream.
+pub mod wire {
+    pub use crate::wire::error::{BadFrame, EncodeError, MetaError, WireError};
+    pub use crate::wire::frame::{Layout, PrpcHead, Step, StrmHead, parse};
+    pub use crate::wire::head::Head;
+    pub use crate::wire::header::{FRAME_HEADER_LEN, PRPC_MAGIC, STRM_MAGIC};
+    pub use crate::wire::meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
+    pub use crate::wire::strm::{StreamFrameKind, StreamFrameMeta};
+    pub use crate::wire::user_fields::UserFields;
+
+    /// The rules of a stream.
+    pub mod stream {
+        pub use crate::wire::stream::*;
+    }
+}
+
+/// The default of `max_message`, in bytes.
+pub const MAX_MESSAGE_SIZE: usize = crate::codec::MAX_MESSAGE_SIZE;
 
 /// Returns true if the server has a pool of workers.
 pub fn has_workers(calls: &Calls) -> bool {

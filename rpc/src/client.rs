@@ -32,8 +32,6 @@ pub use self::builder::ChannelBuilder;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
 pub use self::channel::{Channel, ConnectionType};
 pub use self::channel_call::ChannelCall;
-#[doc(hidden)]
-pub use self::interceptor::{Interceptors, Seen};
 pub use self::open_stream::OpenStream;
 pub use self::retry::{Backoff, BudgetConfig, RetryOn, RetryPolicy};
 pub use self::stats::ChannelStats;

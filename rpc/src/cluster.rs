@@ -59,8 +59,6 @@
 //! until you close it, but for at most 10 s. It does not wait if it has no list yet. It cannot see a writer on another host of a
 //! network file system, so it may read half of the list if that writer pauses for more than 20 ms.
 
-#[doc(hidden)]
-pub use crate::client::balance::shared_watch;
 pub use crate::client::balance::{
     Balance, Endpoint, Feed, Group, Hash, MAX_LIST, MAX_SERVERS, Parallel, Part, ResolveError, Resolver, ServerHealth,
     ServerState, feed, parse_list, usable, watch,

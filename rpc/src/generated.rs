@@ -3,12 +3,12 @@
 use std::future::{Ready, ready};
 
 pub use bytes::Bytes;
-pub use ucrpc_transport::queue::spare::boxed;
+pub use ucrpc_transport::__private::spare::boxed;
 pub use {prost, prost_types};
 
+pub use crate::call::decode::decode_request_message;
 pub use crate::call::{MethodName, Reply};
 pub use crate::client::{Call, RawCaller};
-pub use crate::codec::decode_request_message;
 pub use crate::place::IntoAddress;
 pub use crate::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method};
 pub use crate::shard::Implementation;

@@ -1,6 +1,6 @@
 //! RPC over every ucrpc transport, with brpc's protocol.
 //!
-//! Most programs depend on the crate `ucrpc`, which re-exports the common items, and all of this crate as `ucrpc::raw`.
+//! Most programs depend on the crate `ucrpc`, which re-exports the common items, and this crate as `ucrpc::raw`.
 //!
 //! - [`Server`] serves calls, and [`Channel`] makes them. [`cluster`] finds servers and balances calls between them.
 //! - [`Status`] and [`Code`] say why a call failed. [`call`] has everything that travels with a message.
@@ -8,9 +8,6 @@
 //! - Gateways and proxies handle serialized messages: they implement [`Service`], and call through
 //!   [`RawCaller`](client::RawCaller). For streams, they use [`RawMessage`](call::RawMessage) as their message type.
 //! - [`Protocol`] adds another protocol to a server's ports.
-//!
-//! Items that are public but missing from this documentation are internals, such as the frame parser. They keep working
-//! for programs that already use them, but new code should not need them.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
@@ -37,7 +34,6 @@ pub mod call;
 pub mod client;
 pub mod cluster;
 pub mod codec;
-mod compat;
 #[doc(hidden)]
 pub mod generated;
 mod layer;
@@ -64,17 +60,6 @@ pub use layer::{ClientInterceptor, EndedCall, EndedClientCall, Intercepted, Serv
 pub use place::{IntoAddress, Place};
 pub use server::Server;
 pub use server::protocol::Protocol;
-#[doc(hidden)]
-pub use service::Registry;
 pub use service::Service;
 pub use status::{Code, Origin, Status};
 pub use streaming::Streaming;
-#[doc(hidden)]
-pub use streams::PrpcFramer;
-
-/// `tests/api` lists hidden items too, but rustdoc leaves out the auto traits of a type whose own definition is hidden.
-#[cfg(test)]
-const _: () = {
-    const fn has_auto_traits<T: Send + Sync + Unpin>() {}
-    has_auto_traits::<Registry>();
-};

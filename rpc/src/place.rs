@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use ucrpc_transport::__private::{PerProcess, listen_for_adopted, spawn_with_pool};
 use ucrpc_transport::{
-    Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, Error, ErrorKind, ListenConfig,
-    Listener, Placement, Result, WaitPolicy, lock::Mutex,
+    __private::Mutex, Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, Error,
+    ErrorKind, ListenConfig, Listener, Placement, Result, WaitPolicy,
 };
 
 /// Which dispatchers run the connections: one, a set, or those of the process.

@@ -181,7 +181,6 @@ pub enum RegisterError {
 /// The services of a server, found by full name (`package.Service`) or by bare name.
 ///
 /// If several services share a bare name, only their full names find them.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Registry {
     /// By their full names. No peer chooses the keys, so a fast hash is safe.

@@ -47,7 +47,7 @@ mod bursts;
 mod byte_stream;
 mod end_watcher;
 pub(crate) mod message_batch;
-mod messages;
+pub(crate) mod messages;
 pub(crate) mod piped;
 mod sender;
 mod serve;
@@ -55,8 +55,6 @@ mod time_slice;
 
 pub(crate) use self::bursts::Unsent;
 pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
-#[doc(hidden)]
-pub use self::messages::LateMetadata;
 pub use self::messages::Streaming;
 pub(crate) use self::piped::{Failure, Piped, batches};
 pub use self::piped::{Outflow, Streamed};

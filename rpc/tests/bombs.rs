@@ -7,8 +7,11 @@ use std::io::Write;
 
 use bytes::Bytes;
 use peak_alloc::PeakAlloc;
-use ucrpc_rpc::codec::{CompressType, DecompressError};
-use ucrpc_rpc::wire::{Limits, MessageBuf, RpcMeta, parse};
+use ucrpc_rpc::{__private::DecompressError, codec::CompressType};
+use ucrpc_rpc::{
+    __private::wire::{RpcMeta, parse},
+    wire::{Limits, MessageBuf},
+};
 use util::hex;
 
 #[global_allocator]

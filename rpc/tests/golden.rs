@@ -5,17 +5,21 @@ mod util;
 use std::time::Instant;
 
 use bytes::Bytes;
+use ucrpc_rpc::__private::frames::{received, response as decode_response};
+use ucrpc_rpc::__private::wire::stream::response_frame;
 use ucrpc_rpc::call::{CallOptions, MethodName, Reply, Trace};
-use ucrpc_rpc::codec::{
-    AttemptMeta, ChecksumType, CompressType, crc32c_value, decode_request, decode_response, encode_request,
-    encode_response,
+use ucrpc_rpc::{
+    __private::wire::{
+        BadFrame, MetaError, PrpcHead, RequestMeta, Step, StreamFrameKind, StreamFrameMeta, WireError, parse,
+    },
+    wire::{Limits, MessageBuf, StreamSettings},
 };
-use ucrpc_rpc::wire::stream::response_frame;
-use ucrpc_rpc::wire::{
-    BadFrame, Limits, MessageBuf, MetaError, PrpcHead, RequestMeta, Step, StreamFrameKind, StreamFrameMeta,
-    StreamSettings, WireError, parse,
+use ucrpc_rpc::{
+    __private::{AttemptMeta, crc32c_value},
+    codec::{ChecksumType, CompressType},
 };
 use ucrpc_rpc::{CallContext, Code, Status};
+use util::frames::{decode_request, encode_request, encode_response};
 use util::hex;
 
 const METHOD: MethodName = MethodName::from_static("t.Echo", "Say");
@@ -95,8 +99,7 @@ fn a_request_with_every_field_has_exactly_these_bytes() {
     let frame = hex(expected);
     let (head, message, attachment) = prpc(&frame);
     assert_eq!((&message[..], &attachment[..]), (MESSAGE, &b"ATT"[..]));
-    let context =
-        CallContext::from_request(METHOD, &head.meta, &head.meta.request.unwrap(), attachment, Instant::now());
+    let context = received(METHOD, &head.meta, attachment);
     assert_eq!(context.log_id(), options.log_id);
     assert_eq!(context.trace(), options.trace);
     assert_eq!(context.request_id(), Some("r"));
@@ -125,7 +128,7 @@ fn reply(result: Result<&[u8], Status>) -> Reply {
 
 fn check_response(reply: Reply, correlation_id: i64, expected: &str) {
     let (head, attachment) = encode_response(reply, correlation_id, &LIMITS);
-    assert_eq!([&head.bytes[..], &attachment.into_bytes()].concat(), hex(expected));
+    assert_eq!([&head[..], &attachment.into_bytes()].concat(), hex(expected));
 }
 
 #[test]

@@ -12,8 +12,15 @@ use proptest::option::of;
 use proptest::prelude::*;
 use prost::Message;
 use ucrpc_rpc::call::{CallOptions, MethodName};
-use ucrpc_rpc::codec::{AttemptMeta, ChecksumType, CompressType, decode_request, encode_request};
-use ucrpc_rpc::wire::{Limits, MessageBuf, RpcMeta, Segments, Step, StreamFrameKind, StreamFrameMeta, parse};
+use ucrpc_rpc::{
+    __private::AttemptMeta,
+    codec::{ChecksumType, CompressType},
+};
+use ucrpc_rpc::{
+    __private::wire::{RpcMeta, Step, StreamFrameKind, StreamFrameMeta, parse},
+    wire::{Limits, MessageBuf, Segments},
+};
+use util::frames::{decode_request, encode_request};
 use util::oracle;
 
 fn request() -> impl Strategy<Value = oracle::RpcRequestMeta> {

@@ -1,15 +1,21 @@
 //! What the codec reuses or skips to be fast must not show: the memory of earlier calls, and the fields that the framer passes over.
 
+mod util;
+
 use std::time::Instant;
 
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use ucrpc_rpc::__private::{AttemptMeta, frames};
 use ucrpc_rpc::call::{CallOptions, MethodName, Trace};
-use ucrpc_rpc::codec::{AttemptMeta, encode_request};
-use ucrpc_rpc::wire::{Limits, MessageBuf, Step, parse};
-use ucrpc_rpc::{CallContext, PrpcFramer};
+use ucrpc_rpc::{__private::PrpcFramer, CallContext};
+use ucrpc_rpc::{
+    __private::wire::{Step, parse},
+    wire::{Limits, MessageBuf},
+};
 use ucrpc_transport::framing::{Cut, Framer};
+use util::frames::encode_request;
 
 const METHOD: MethodName = MethodName::from_static("test.Echo", "Echo");
 
@@ -22,7 +28,7 @@ fn head(message: &[u8], options: &CallOptions, attempt: AttemptMeta<'_>) -> Byte
 fn received(options: &CallOptions, attempt: AttemptMeta<'_>) -> CallContext {
     let frame = head(b"", options, attempt);
     let Ok(Step::Prpc(parsed)) = parse(&frame, &Limits::DEFAULT) else { panic!("not a frame") };
-    CallContext::from_request(METHOD, &parsed.meta, &parsed.meta.request.unwrap(), Bytes::new(), Instant::now())
+    frames::received(METHOD, &parsed.meta, Bytes::new())
 }
 
 fn with_entry(key: &'static str, value: impl Into<Bytes>) -> CallOptions {

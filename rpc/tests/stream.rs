@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use ucrpc_rpc::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WriteError, response_frame};
-use ucrpc_rpc::wire::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
+use ucrpc_rpc::__private::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WriteError, response_frame};
+use ucrpc_rpc::{
+    __private::wire::{StreamFrameKind, StreamFrameMeta},
+    wire::{Segments, StreamSettings},
+};
 
 fn config(window: u64) -> StreamConfig {
     let mut config = StreamConfig::default();

@@ -10,7 +10,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use testkit::wait::eventually;
 use ucrpc::raw::codec::CompressType;
-use ucrpc::raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse};
+use ucrpc::raw::{
+    __private::wire::{FRAME_HEADER_LEN, RequestMeta, RpcMeta, Step, parse},
+    wire::{Limits, MessageBuf},
+};
 use ucrpc::{Code, DispatcherConfig, LocalDispatcher, Server};
 
 use crate::bed::{Closures, DESCRIPTOR, WitnessedServer, call, reply};

@@ -9,10 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use testkit::{certs::Authority, wait::eventually};
+use ucrpc::raw::__private::PrpcFramer;
 use ucrpc::raw::__private::{force_flows, ignore_stalls};
-use ucrpc::raw::PrpcFramer;
 use ucrpc::raw::client::RawCaller;
-use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, Signal, Step, parse};
+use ucrpc::raw::{
+    __private::wire::{RequestMeta, RpcMeta, Signal, Step, parse},
+    wire::{Limits, MessageBuf},
+};
 use ucrpc::transport::{Connection, ConnectionConfig, Frame};
 use ucrpc::{Channel, Dispatcher, DispatcherConfig, Server, ServerBuilder, Status, Tls};
 use ucrpc_transport::__private::as_side;

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use testkit::echo::{EchoRequest, EchoResponse, echo_server};
 use testkit::wait::eventually;
-use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, Step, StreamFrameKind, StreamSettings, parse};
+use ucrpc::raw::{
+    __private::wire::{RequestMeta, RpcMeta, Step, StreamFrameKind, parse},
+    wire::{Limits, MessageBuf, StreamSettings},
+};
 use ucrpc::transport::{ConnectionConfig, ListenConfig};
 use ucrpc::{Bytes, CallContext, Server, Status, Streaming};
 

@@ -20,10 +20,13 @@ use testkit::{
 };
 use ucrpc::{
     Channel, Server,
-    raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta},
+    raw::{
+        __private::wire::{RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta},
+        wire::{Limits, MessageBuf},
+    },
     transport::{
+        __private::proto::header::{Kind, MAX_HEADER, encode_prefix},
         Address, ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, PoolConfig,
-        proto::header::{Kind, MAX_HEADER, encode_prefix},
     },
 };
 

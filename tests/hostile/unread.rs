@@ -15,7 +15,10 @@ use testkit::{
     wait::Wait,
 };
 use ucrpc::raw::client::RawCaller;
-use ucrpc::raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta, StreamSettings};
+use ucrpc::raw::{
+    __private::wire::{RequestMeta, RpcMeta, StreamFrameKind, StreamFrameMeta},
+    wire::{Limits, MessageBuf, StreamSettings},
+};
 use ucrpc::transport::PoolConfig;
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming};
 

@@ -10,9 +10,10 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use testkit::wait::until;
 use tokio::sync::{mpsc, oneshot};
 use ucrpc::raw::__private::unpack;
-use ucrpc::raw::wire::StreamFrameKind::{self, Data};
-use ucrpc::raw::wire::{
-    FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, StreamFrameMeta, StreamSettings, parse,
+use ucrpc::raw::__private::wire::StreamFrameKind::{self, Data};
+use ucrpc::raw::{
+    __private::wire::{FRAME_HEADER_LEN, RequestMeta, RpcMeta, Step, StreamFrameMeta, parse},
+    wire::{Limits, MessageBuf, StreamSettings},
 };
 use ucrpc::{CallContext, Channel, Code, Server, ServerBuilder, Status, Streaming};
 

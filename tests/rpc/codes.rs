@@ -10,7 +10,10 @@ use testkit::{echo::EchoResponse, wait::eventually};
 use ucrpc::raw::call::{MethodName, Reply};
 use ucrpc::raw::client::{Call, RawCaller, RetryOn, RetryPolicy};
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
-use ucrpc::raw::wire::{Limits, ResponseMeta, RpcMeta, Step, parse};
+use ucrpc::raw::{
+    __private::wire::{ResponseMeta, RpcMeta, Step, parse},
+    wire::Limits,
+};
 use ucrpc::raw::{Origin, ServerInterceptor};
 use ucrpc::{CallContext, Code, Server, Service, Status};
 

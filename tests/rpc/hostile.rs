@@ -11,9 +11,11 @@ use testkit::{
 };
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::client::{RetryOn, RetryPolicy};
-use ucrpc::raw::wire::{
-    FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Step, StreamFrameKind, StreamFrameMeta,
-    parse,
+use ucrpc::raw::{
+    __private::wire::{
+        FRAME_HEADER_LEN, RequestMeta, ResponseMeta, RpcMeta, Step, StreamFrameKind, StreamFrameMeta, parse,
+    },
+    wire::{Limits, MessageBuf},
 };
 use ucrpc::transport::{ConnectionConfig, Keepalive, ListenConfig};
 use ucrpc::{Code, Server};

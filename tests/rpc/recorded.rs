@@ -10,14 +10,14 @@ use testkit::{
     echo::{EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
     wait::eventually,
 };
+use ucrpc::raw::__private::frames::check_request;
 use ucrpc::raw::call::{MethodName, Reply};
 use ucrpc::raw::client::{Call, RawCaller};
-use ucrpc::raw::codec::decode_request;
 use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, StreamOffer};
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
-use ucrpc::raw::wire::{
-    Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Signal, Step, StreamFrameKind, StreamFrameMeta,
-    StreamSettings, parse,
+use ucrpc::raw::{
+    __private::wire::{RequestMeta, ResponseMeta, RpcMeta, Signal, Step, StreamFrameKind, StreamFrameMeta, parse},
+    wire::{Limits, MessageBuf, StreamSettings},
 };
 use ucrpc::transport::{Address, spawn_local};
 use ucrpc::{CallContext, Channel, Code, Server, Service, Status, Streaming};
@@ -155,7 +155,7 @@ fn a_recorded_brpc_client_gets_its_answers(bed: &Bed) {
     corrupt[at] ^= 1;
     let Ok(Step::Prpc(head)) = parse(&corrupt, &Limits::DEFAULT) else { panic!("a frame") };
     let message = corrupt[head.layout.message_at()..head.layout.head_len()].to_vec();
-    let refused = decode_request(&head.meta, message.into(), b"ATT", 1000).unwrap_err();
+    let refused = check_request(&head.meta, &message, b"ATT").unwrap_err();
     assert!(refused.message().contains("checksum"), "{refused:?}");
 
     stream.write_all(&bytes(OPENS)).unwrap();

@@ -1,7 +1,5 @@
 //! How a channel handles servers that are slow, refuse calls, or have gone.
 
-#![allow(deprecated, reason = "`hedge_after` keeps its meaning")]
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -293,7 +291,7 @@ fn hedging(bed: &Bed, other: Moody) -> (EchoClient, Arc<Seen>, [Server; 2]) {
     let servers =
         [Server::builder().service(EchoServer::new(service)), Server::builder().service(EchoServer::new(other))];
     let servers = servers.map(|server| bed.serve(server));
-    let channel = bed.channel(&servers[0]).address(servers[1].address()).hedge_after(Duration::from_millis(1));
+    let channel = bed.channel(&servers[0]).address(servers[1].address()).hedge(Duration::from_millis(1));
     // On a busy machine every call is hedged, which would use up the default budget before the calls that count.
     let client = EchoClient::new(channel.budget(BudgetConfig { per_call: 1.0, burst: 200 }).connect_lazy().unwrap());
     eventually("both connections are the last ones", || {
@@ -309,7 +307,8 @@ fn hedging(bed: &Bed, other: Moody) -> (EchoClient, Arc<Seen>, [Server; 2]) {
 fn hedges_hide_a_slow_replica(bed: &Bed) {
     let (client, slow, _servers) = hedging(bed, Moody::new(0, Code::OK).0);
     let (channel, before) = (client.caller(), client.caller().stats().hedges);
-    let call = |_| client.echo(EchoRequest { sleep_ms: 60_000, ..request(bytes_of(2, 2)) }).into_future();
+    let call =
+        |_| client.echo(EchoRequest { sleep_ms: 60_000, ..request(bytes_of(2, 2)) }).repeatable(true).into_future();
     eventually("the slow replica has had calls", || {
         channel.block_on(all((0..10).map(call), |_, result| assert_eq!(result.unwrap().payload, bytes_of(2, 2))));
         Seen::get(&slow.dropped) >= 10
@@ -327,7 +326,7 @@ fn a_handlers_answer_ends_a_call_with_a_hedge(bed: &Bed) {
     // Two calls in a row begin with different replicas.
     while Seen::get(&seen.started) - before < 2 {
         let call = client.echo(EchoRequest { sleep_ms: 60_000, ..EchoRequest::default() });
-        assert_eq!(call.blocking().unwrap_err().code(), Code::ENOENT);
+        assert_eq!(call.repeatable(true).blocking().unwrap_err().code(), Code::ENOENT);
     }
 }
 

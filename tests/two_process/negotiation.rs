@@ -1,7 +1,7 @@
 //! What two processes agree on, and the reason if it is not UCX.
 
 use libtest_mimic::Trial;
-use ucrpc::transport::proto::hello::Message;
+use ucrpc::transport::__private::proto::hello::Message;
 
 use crate::{
     Outcome,

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ucrpc::transport::proto::{
+use ucrpc::transport::__private::proto::{
     auth::{Transcript, Trust},
     hello::{self, Decoded, Message, Response, Transport},
 };

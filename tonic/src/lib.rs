@@ -27,8 +27,6 @@ mod clock;
 #[cfg(any(feature = "channel", feature = "server"))]
 mod error;
 mod offer;
-#[cfg(any(feature = "channel", feature = "server"))]
-mod older;
 mod options;
 #[cfg(target_os = "linux")]
 mod outgoing;

@@ -6,8 +6,8 @@ use measure::{Case, Rounds, allowed_cpus, cpu_model, memory_kib};
 use std::hint::black_box;
 use std::mem::size_of;
 use std::time::Instant;
-use ucrpc_transport::queue::{Announce, Limits, Receiver, RingReceiver, RingSender, Sender, WakeState};
-use ucrpc_transport::queue::{bounded, ready_ring};
+use ucrpc_transport::__private::queue::{Announce, Limits, Receiver, RingReceiver, RingSender, Sender, WakeState};
+use ucrpc_transport::__private::queue::{bounded, ready_ring};
 
 type Message = [u64; 8];
 

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use measure::{Case, Figures, RoundTrips, Rounds, pin, this_program};
 use mio::{Events, Interest, Poll, Token, unix::SourceFd};
 use ucrpc_transport::{
+    __private::shm::{Opening, Push, Reader, Received, Terms, Writer},
     Frame,
-    shm::{Opening, Push, Reader, Received, Terms, Writer},
 };
 
 /// Tells the child what it is: `shm` or `socket`, its core, and the length of a message.

@@ -381,14 +381,6 @@ impl Sender {
         self.shared().stall()
     }
 
-    /// Returns true if the peer is silent beyond the keepalive's deadline, and stays on account of
-    /// [`pause_timeout`](crate::ConnectionConfig::pause_timeout). A change wakes the connection's [`Protocol`](crate::Protocol).
-    #[doc(hidden)]
-    #[inline]
-    pub fn is_peer_paused(&self) -> bool {
-        self.shared().peer.is_paused()
-    }
-
     /// How many frames and bytes are in the send queue.
     pub fn queued(&self) -> (usize, u64) {
         self.shared().queued()

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[macro_export]
 #[doc(hidden)]
 macro_rules! log {
-    ($level:ident, $($line:tt)*) => { $crate::log::attempt(|| ::tracing::$level!($($line)*)) };
+    ($level:ident, $($line:tt)*) => { $crate::__private::attempt(|| ::tracing::$level!($($line)*)) };
 }
 
 /// Writes a line.

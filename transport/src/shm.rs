@@ -14,7 +14,7 @@
 //!
 //! ```
 //! use std::os::unix::net::UnixStream;
-//! use ucrpc_transport::{Frame, shm::{Opening, Push, Terms}};
+//! use ucrpc_transport::{__private::shm::{Opening, Push, Terms}, Frame};
 //!
 //! let terms = Terms { memory: 16 << 20, other_users: false, bells: true };
 //! let (ours, theirs) = UnixStream::pair()?;

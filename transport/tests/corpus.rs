@@ -4,7 +4,7 @@
 
 use std::{fs, path::PathBuf};
 
-use ucrpc_transport::proto::{
+use ucrpc_transport::__private::proto::{
     curve::{self, Command, CurveError, Features, Header},
     header,
     hello::{self, Decoded},

@@ -11,13 +11,13 @@ use std::{
 };
 
 use ucrpc_transport::{
-    Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame,
-    framing::{Cut, Detect, Framer},
-    proto::{
+    __private::proto::{
         control,
         header::{Credit, FrameHeader, Kind, MAX_HEADER, encode_prefix},
         hello::{self, Accept, ClientHello, Decoded, Message, Transport},
     },
+    Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame,
+    framing::{Cut, Detect, Framer},
 };
 
 use self::util::wait::eventually;

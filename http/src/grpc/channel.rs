@@ -23,13 +23,13 @@ use futures_util::{
     stream::unfold,
 };
 use ucrpc_rpc::{
-    __private::CallEnd,
+    __private::{CallEnd, Interceptors, Seen},
     Deadline, IntoAddress, Place, Status, Streaming,
     call::{CallStats, RawResponse},
-    client::{Interceptors, RawCall, RawCaller, Seen, StreamingCall},
+    client::{RawCall, RawCaller, StreamingCall},
     streaming::{RawRequests, StreamCaller},
 };
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 pub use self::builder::GrpcChannelBuilder;
 use self::{exchange::Exchange, link::Link, target::Target};

@@ -12,7 +12,7 @@ use prost_types::{
     field_descriptor_proto::{Label, Type},
 };
 use ucrpc_rpc::__private::{MessageBatch, server_stopping};
-use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
+use ucrpc_rpc::{__private::decode_request_message, Status, call::ResponseParts, server::Monitor, wire::MessageBuf};
 
 use super::{answer::Answer, messages::Messages};
 

@@ -4,9 +4,9 @@ use bytes::{Buf, Bytes};
 use h2::SendStream;
 use hyper::HeaderMap;
 use ucrpc_rpc::{
-    __private::MessageBatch,
+    __private::{DecompressError, MessageBatch},
     Code, Status, Streaming,
-    codec::{CompressType, DecompressError},
+    codec::CompressType,
     server::Calls,
     wire::{MessageBuf, Segments},
 };

@@ -11,7 +11,7 @@ use futures_util::future::{Either, select};
 use prost::{Message, Oneof};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 use ucrpc_rpc::__private::{MessageBatch, server_stopping};
-use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor};
+use ucrpc_rpc::{__private::decode_request_message, Status, call::ResponseParts, server::Monitor};
 
 use super::{GrpcCode, answer::Answer, health, messages::Messages};
 

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use hyper::HeaderMap;
 use ucrpc_rpc::{CallContext, Status};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use crate::call::headers::write_entry;
 

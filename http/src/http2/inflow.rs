@@ -18,7 +18,7 @@ use ucrpc_rpc::{
     Status,
     server::{Calls, HeldBytes},
 };
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::{broken, limits::RATION};
 

@@ -13,7 +13,7 @@ use ucrpc_rpc::{
     Code, Service, Status,
     server::{Monitor, NewCall},
 };
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 /// A message up to this length is converted in place, in about a millisecond.
 const IN_PLACE: usize = 32 << 10;

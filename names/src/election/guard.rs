@@ -10,7 +10,7 @@ use ucrpc_rpc::__private::interrupt_on;
 use ucrpc_rpc::call::{MethodName, Reply};
 use ucrpc_rpc::service::{MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc_rpc::{CallContext, Code, Origin, ServerInterceptor, Service, Status};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::term::{Permit, Phase, Term};
 

@@ -112,6 +112,6 @@ fn leases_are_read_exactly_and_a_damaged_answer_renews_nothing() {
         }
 
         answer[at] = rng.u8(..);
-        assert_eq!(crate::parse_with_all(&answer), 0, "seed {seed}");
+        assert_eq!(crate::__private::parse_with_all(&answer), 0, "seed {seed}");
     }
 }

@@ -17,7 +17,10 @@ use tokio::{
     io::{Interest, ReadBuf, Ready},
     task::coop,
 };
-use ucrpc_transport::{__private::os, __private::peer, ByteReader, ByteWriter, Connection, Keepalive, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, os, peer},
+    ByteReader, ByteWriter, Connection, Keepalive,
+};
 
 use super::copy::{fill, scatter};
 

@@ -16,7 +16,10 @@ use tokio::{
     io::{Interest, ReadBuf, Ready},
     net::TcpStream,
 };
-use ucrpc_transport::{__private::os, Error, Keepalive, SocketWatch, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, SocketWatch, os},
+    Error, Keepalive,
+};
 
 use super::copy::{fill, scatter};
 

@@ -3,7 +3,7 @@
 use std::{ffi::c_int, ptr::NonNull};
 
 use pyo3::{ffi, prelude::*};
-use ucrpc::{Bytes, RecvBuf, transport::gather::Memory};
+use ucrpc::{Bytes, RecvBuf, transport::__private::gather::Memory};
 
 use super::{
     device::{self, DeviceArray},

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{__private::Patience, PendingBody, RecvBuf, RecvList};
+use ucrpc_transport::{
+    __private::{Patience, RecvList},
+    PendingBody, RecvBuf,
+};
 
 use super::list::{cut_to, fill};
 use crate::{Code, Status};

@@ -2,10 +2,10 @@
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-use ucrpc_transport::keep::Fields;
+use ucrpc_transport::__private::keep::Fields;
 
 use super::pieces::Pieces;
-use super::{CallStats, Decoded, Metadata, RawResponse};
+use super::{Decoded, Metadata};
 use crate::codec::{CompressType, verify_checksum};
 use crate::wire::{RpcMeta, Segments};
 use crate::{Code, Status};
@@ -13,18 +13,8 @@ use crate::{Code, Status};
 /// Protobuf, the only supported content type.
 const CONTENT_TYPE_PB: i32 = 0;
 
-/// Takes a request's message out of its frame: verifies the checksum, then decompresses, to at most `limit` bytes.
-///
-/// # Errors
-///
-/// [`Code::EREQUEST`] if anything is wrong with the message. The caller gets this status, and the connection stays
-/// open.
-pub fn decode_request(meta: &RpcMeta<'_>, message: Bytes, attachment: &[u8], limit: usize) -> Result<Bytes, Status> {
-    check_request(meta, &message, attachment)?.decompress(message, limit).map_err(|error| bad_request(&error))
-}
-
 /// Verifies the checksum of a request, and says how its message is compressed.
-pub(crate) fn check_request(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<CompressType, Status> {
+pub fn check_request(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<CompressType, Status> {
     check(meta, message, attachment).map_err(|error| bad_request(&error))
 }
 
@@ -39,15 +29,6 @@ pub(crate) fn bad_request(error: &dyn std::fmt::Display) -> Status {
 /// # Errors
 ///
 /// The server's status, or [`Code::ERESPONSE`] if the response cannot be read.
-pub fn decode_response(
-    meta: &RpcMeta<'_>,
-    message: Bytes,
-    attachment: Bytes,
-    limit: usize,
-) -> Result<RawResponse, Status> {
-    decode_parts(meta, message, attachment, limit).map(|decoded| decoded.with_stats(CallStats::default()))
-}
-
 pub(crate) fn decode_parts(
     meta: &RpcMeta<'_>,
     message: Bytes,

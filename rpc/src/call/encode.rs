@@ -25,7 +25,7 @@ pub struct AttemptMeta<'a> {
 
 /// Replaces a message by its compressed form. `code` is that of the error.
 #[inline]
-pub(crate) fn compress(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
+pub fn compress(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
     #[inline(never)]
     fn replace(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
         let compressed = how.compress(std::mem::replace(message, MessageBuf::with_capacity(0, 0)), 0);
@@ -57,7 +57,7 @@ fn request_meta(method: &MethodName, timeout_ms: Option<i32>) -> RequestMeta<'_>
 
 /// Places header and meta of a request before its message, which is already [compressed](compress) and stays valid for another
 /// attempt. Returns the length of the frame.
-pub(crate) fn encode_attempt(
+pub fn encode_attempt(
     method: &MethodName,
     message: &mut MessageBuf,
     options: &RareOptions,
@@ -113,7 +113,7 @@ pub(crate) fn plain_response<'a>(
 
 /// Compresses the message of a response that is not an error, unless it `is_compressed`, and places header and meta before it.
 /// Returns the length of the frame.
-pub(crate) fn encode_success(
+pub fn encode_success(
     message: &mut MessageBuf,
     (parts, is_compressed): (&ResponseParts, bool),
     correlation_id: i64,
@@ -183,7 +183,7 @@ const ENTRY_ROOM: usize = 16;
 static NO_METADATA: Metadata = Metadata::new();
 
 /// Encodes the whole frame of an error response.
-pub(crate) fn encode_error(status: &Status, correlation_id: i64, signal: Signal, limits: &Limits) -> Bytes {
+pub fn encode_error(status: &Status, correlation_id: i64, signal: Signal, limits: &Limits) -> Bytes {
     let mut room = (limits.max_meta_size.min(limits.max_body_size) as usize).saturating_sub(ERROR_META_ROOM);
     let mut metadata = status.metadata();
     let taken = metadata.bytes() + metadata.len() * ENTRY_ROOM;

@@ -8,7 +8,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc_transport::{Dispatcher, RecvBuf, RecvList, ReturnedList, gather::scatter, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, RecvList, ReturnedList, gather::scatter},
+    Dispatcher, RecvBuf,
+};
 
 use super::Deadline;
 use crate::{Code, Status};

@@ -3,7 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use ucrpc_transport::{RecvBuf, RecvList, ReturnedList};
+use ucrpc_transport::{
+    __private::{RecvList, ReturnedList},
+    RecvBuf,
+};
 
 use super::attachment::Attachment;
 use super::list::{SharedList, too_long};

@@ -1,7 +1,7 @@
 //! Decodes a stream's message that has arrived in several frames, without joining them first.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use ucrpc_transport::keep::Fields;
+use ucrpc_transport::__private::keep::Fields;
 
 /// A message in pieces. A `bytes` field that lies in one piece shares its memory, and any other is copied.
 pub(super) struct Pieces {

@@ -89,7 +89,7 @@ impl Message for RawMessage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::decode_response_message;
+    use crate::call::decode::decode_response_message;
     use crate::wire::MessageBuf;
 
     #[test]

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 use tokio::sync::{Notify, futures::OwnedNotified, watch};
-use ucrpc_transport::{Observer, Sender, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Observer, Sender};
 
 /// The phases of a server's life, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

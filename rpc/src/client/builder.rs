@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::__private::{for_outages, outage};
-use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
@@ -395,13 +395,6 @@ impl ChannelBuilder {
     pub fn hedge(mut self, after: Duration) -> Self {
         self.settings.hedge = Some(after);
         self
-    }
-
-    /// As [`Self::hedge`], and also for calls that do not say whether they may run twice.
-    #[deprecated(note = "it lets every method run twice: use `hedge`, and give methods an `idempotency_level`")]
-    pub fn hedge_after(mut self, after: Duration) -> Self {
-        self.settings.hedge_unmarked = Some(after);
-        self.hedge(after)
     }
 
     /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.

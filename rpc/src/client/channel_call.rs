@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 #[cfg(feature = "tower")]
-use ucrpc_transport::lock::Mutex;
-use ucrpc_transport::queue::spare::Spares;
+use ucrpc_transport::__private::Mutex;
+use ucrpc_transport::__private::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::balance::LastConnection;

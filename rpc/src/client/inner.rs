@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::__private::outage::{ClientRules, Role};
 use ucrpc_transport::__private::{has_own_keepalive, peer};
-use ucrpc_transport::{Address, Connection, ConnectionConfig, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 
 use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
 use super::connection::{Conn, ConnTerms};
@@ -75,8 +75,6 @@ pub(super) struct Settings {
     pub(super) retry: RetryPolicy,
     /// When to hedge calls that may run twice.
     pub(super) hedge: Option<Duration>,
-    /// When to hedge calls that do not say whether they may.
-    pub(super) hedge_unmarked: Option<Duration>,
     /// They may change while the channel lives. Only the first requests of a connection look at them.
     pub(super) credentials: Mutex<Option<Bytes>>,
     pub(super) interceptors: Interceptors,
@@ -85,7 +83,7 @@ pub(super) struct Settings {
 impl Settings {
     /// Returns true if a call without options of its own needs nothing but the channel's timeout.
     pub(super) fn is_plain(&self) -> bool {
-        self.interceptors.is_empty() && self.paused.is_none() && self.hedge.is_none() && self.hedge_unmarked.is_none()
+        self.interceptors.is_empty() && self.paused.is_none() && self.hedge.is_none()
     }
 }
 
@@ -191,7 +189,7 @@ impl ChannelInner {
         let after = match options.repeatable {
             Some(true) => options.hedge_after.or(self.hedge),
             Some(false) => None,
-            None => options.hedge_after.or(self.hedge_unmarked),
+            None => options.hedge_after,
         };
         // A longer time would overflow the clock.
         after.filter(|after| after.as_secs() < u32::MAX.into() && options.max_attempts.is_none_or(|most| most > 1))

@@ -10,8 +10,8 @@ use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::channel_call::ChannelCall;
 use super::ending::CallEnd;
+use crate::call::decode::decode_response_message;
 use crate::call::{RawResponse, Response};
-use crate::codec::decode_response_message;
 use crate::streaming::{ByteStream, StreamConfig};
 use crate::{Code, Status};
 

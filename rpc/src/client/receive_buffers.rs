@@ -7,7 +7,10 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 use prost::Message;
 use rustc_hash::{FxHashMap, FxHashSet};
-use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, keep},
+    Announcement, Planner, RecvBuf, RecvPlan,
+};
 
 use super::call::{Call, RawCaller};
 use crate::Status;

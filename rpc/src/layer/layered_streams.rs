@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use prost::Message;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::opener::Opener;
 use super::tower::Layered;
 use crate::call::Response;
+use crate::call::decode::decode_response_message;
 use crate::client::streaming_call::Opened;
 use crate::client::{Call, RawCall, RawCaller, StreamingCall};
-use crate::codec::decode_response_message;
 use crate::streaming::Streaming;
 use crate::{Code, Status};
 

@@ -22,7 +22,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tower_service::Service as TowerService;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::opener::Opener;
 use crate::call::{CallContext, RawResponse, Reply};

@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Dispatcher, Observer, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher, Observer};
 
 use super::histogram::Histogram;
 use super::latency::{ErrorCounts, Latencies, MethodLatency, subtract};

@@ -7,7 +7,10 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::adopt, Address, ConnectionInfo, Dispatcher, Error, ErrorKind, Listener, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, adopt},
+    Address, ConnectionInfo, Dispatcher, Error, ErrorKind, Listener,
+};
 
 use super::monitor::Monitor;
 use super::protocol::{self, Protocols};

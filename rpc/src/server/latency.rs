@@ -6,7 +6,7 @@ pub(super) mod tunnelled;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 pub(crate) use self::table::Latencies;
 use super::histogram::{Histogram, Recorder};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use tokio::task::JoinHandle;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::ending::{self, CallResult, Ending};
 use super::handlers::{Pool, Site};

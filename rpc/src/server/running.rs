@@ -3,7 +3,7 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::queue::spare::recycle;
+use ucrpc_transport::__private::spare::recycle;
 
 use super::called::Called;
 use super::ending::CallResult;

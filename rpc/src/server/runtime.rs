@@ -31,7 +31,7 @@ pub(super) fn guard_handler(
 /// Drops a handler that has not ended. A panic in its destructors must not harm other calls.
 #[cold]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
-    let _ = guard(server, move || ucrpc_transport::queue::spare::recycle(future));
+    let _ = guard(server, move || ucrpc_transport::__private::spare::recycle(future));
 }
 
 #[cold]

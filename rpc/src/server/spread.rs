@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use ucrpc_transport::__private::{Growing, grow_with, max_ucx_dispatchers, take_sides};
-use ucrpc_transport::{Address, Dispatcher, Listener, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Address, Dispatcher, Listener};
 
 use crate::place::{self, Place};
 use crate::side::SideDispatchers;

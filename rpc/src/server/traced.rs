@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tracing::field::Empty;
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Span};
-use ucrpc_transport::log::attempt;
+use ucrpc_transport::__private::attempt;
 
 use crate::call::{CallContext, Reply, TraceContext};
 use crate::service::{MethodId, ReplyFuture, Service};

@@ -16,7 +16,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use ucrpc_transport::{Dispatcher, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::shared::ServerInner;
 use super::stats::count;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Notify;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 /// Handlers pause at this many bytes. It is as much as a connection's send queue holds.
 const LIMIT: usize = 16 << 20;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use ucrpc_transport::{Dispatcher, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::called::Called;
 use super::workers::STUCK_AFTER;

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use ucrpc_transport::__private::{connections, max_ucx_dispatchers, spawn_with_pool};
-use ucrpc_transport::{Dispatcher, DispatcherConfig, Result, Transport, WaitPolicy, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher, DispatcherConfig, Result, Transport, WaitPolicy};
 
 use crate::place::{self, Place, Shared, of_this_process};
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::__private::PerProcess;
 use ucrpc_transport::__private::flows::{Growth, MAX_FLOWS, Places, Progress, progress};
 use ucrpc_transport::__private::window::{Distance, distance};
-use ucrpc_transport::{Sender, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Sender};
 
 /// To choose among flows, a sender asks the kernel about each at most this often.
 const READING_LASTS: Duration = Duration::from_millis(1);

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use ucrpc_transport::__private::{CardReads, Pacing, Source, Verdict, card_progress, card_reads};
-use ucrpc_transport::lock::{Mutex, MutexGuard};
+use ucrpc_transport::__private::{Mutex, MutexGuard};
 use ucrpc_transport::{Frame, Sender};
 
 use super::LARGE;

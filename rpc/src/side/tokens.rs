@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::flows::is_marked;
-use ucrpc_transport::{Certificate, Connection, ConnectionInfo, Dispatcher, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Certificate, Connection, ConnectionInfo, Dispatcher};
 
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_core::Stream;
 use futures_sink::Sink;
-use ucrpc_transport::Waiting;
+use ucrpc_transport::__private::Waiting;
 
 use super::end_watcher::{EndWatcher, result_of};
 use super::time_slice::TimeSlice;

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use prost::Message;
 use tokio::sync::mpsc;
-use ucrpc_transport::{Dispatcher, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::message_batch::MessageBatch;
 use super::sender::{SenderState, StreamSender};
@@ -99,7 +99,6 @@ pub struct Streaming<T> {
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct LateMetadata {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::Streaming;
 use super::message_batch::MessageBatch;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
-use ucrpc_transport::{__private::expect_answer_later, small};
+use ucrpc_transport::__private::{expect_answer_later, small};
 
 use super::core::{StreamCore, Streams};
 use super::reading::Reading;

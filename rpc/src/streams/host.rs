@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::calls::Offered;
 use super::core::{Owner, StreamCore, Streams};

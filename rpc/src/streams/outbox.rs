@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use ucrpc_transport::{Frame, SendError, Sender, small};
+use ucrpc_transport::{__private::small, Frame, SendError, Sender};
 
 use crate::call::Deadline;
 use crate::side::Path;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::window::Account, lock::Mutex};
+use ucrpc_transport::__private::{Mutex, window::Account};
 
 /// An application that takes no message for this long has stopped reading.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

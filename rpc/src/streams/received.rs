@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use slab::Slab;
 use ucrpc_transport::__private::{PerProcess, window::Reserve};
-use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher, Purpose};
 
 use super::reading::Reading;
 use crate::wire::stream::StreamConfig;

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use ucrpc_transport::__private::Waiting;
 use ucrpc_transport::__private::poll_loop_for_stream;
-use ucrpc_transport::Waiting;
 
 use super::core::StreamCore;
 use super::state::{StreamEnd, StreamState};

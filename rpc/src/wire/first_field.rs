@@ -1,7 +1,7 @@
 //! A `fixed64` at the start of a meta. It can be added to a finished frame and read from its first 22 bytes, and decoders skip it.
 
 use bytes::{BufMut, Bytes};
-use ucrpc_transport::small;
+use ucrpc_transport::__private::small;
 
 use super::header::{FRAME_HEADER_LEN, Header};
 

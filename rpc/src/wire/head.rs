@@ -4,8 +4,11 @@ use std::mem;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
-use ucrpc_transport::{Frame, queue::spare::Spares, small};
+use ucrpc_transport::__private::gather::{FEW, Gather, LARGE, Memory};
+use ucrpc_transport::{
+    __private::{small, spare::Spares},
+    Frame,
+};
 
 use super::header::Header;
 use super::pb::{Writer, padding, write_padding};

@@ -1,7 +1,10 @@
 //! The metas of brpc's streaming protocol.
 
 use bytes::Bytes;
-use ucrpc_transport::{Frame, gather::LARGE, small};
+use ucrpc_transport::{
+    __private::{gather::LARGE, small},
+    Frame,
+};
 
 use super::header::{FRAME_HEADER_LEN, Header};
 use super::pb::{APART, LEN, Reader, Writer, padding, up_to, write_padding};

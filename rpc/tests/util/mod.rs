@@ -1,7 +1,10 @@
 //! Functions that several tests use.
 #![allow(dead_code, unreachable_pub, missing_docs)]
 
+pub mod frames;
 pub mod oracle;
+
+use ucrpc_rpc as raw;
 
 /// Bytes from hex digits; white space and `'text'` in between are allowed.
 pub fn hex(text: &str) -> Vec<u8> {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
-use ucrpc_transport::{Announcement, Body, ConnectionConfig, Frame, PendingBody, RecvBuf, RecvList, RecvPlan};
+use ucrpc_transport::{
+    __private::RecvList, Announcement, Body, ConnectionConfig, Frame, PendingBody, RecvBuf, RecvPlan,
+};
 
 use super::{Case, On};
 use crate::{

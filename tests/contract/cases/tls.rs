@@ -19,8 +19,8 @@ use rustls::{
 };
 use testkit::{certs::Authority, frames::random_bytes};
 use ucrpc_transport::{
+    __private::proto::hello::{self, Decoded, Message},
     Address, Connection, ConnectionConfig, ErrorKind, Frame, ListenConfig, Listener, Tls, Transport,
-    proto::hello::{self, Decoded, Message},
 };
 
 use super::{Case, On};

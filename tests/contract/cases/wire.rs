@@ -10,12 +10,12 @@ use std::{
 use bytes::Bytes;
 use fastrand::Rng;
 use ucrpc_transport::{
-    Address, Connection, ConnectionConfig, ErrorKind, Frame, Keepalive, Listener,
-    proto::{
+    __private::proto::{
         control,
         header::{self, Credit, FrameHeader, Kind},
         hello::{self, ClientHello, Decoded, Message, Want},
     },
+    Address, Connection, ConnectionConfig, ErrorKind, Frame, Keepalive, Listener,
 };
 
 use super::{Case, On};

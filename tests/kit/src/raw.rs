@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use ucrpc_transport::proto::{
+use ucrpc_transport::__private::proto::{
     header::{Credit, FrameHeader, Kind, MAX_HEADER, encode_prefix},
     hello::{self, Accept, ClientHello, Decoded, Message, Want},
 };

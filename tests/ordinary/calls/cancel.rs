@@ -11,9 +11,10 @@ use futures_util::FutureExt;
 use ucrpc::{
     Bytes, CallContext, Channel, Server, Status,
     raw::{
+        __private::wire::{FRAME_HEADER_LEN, ResponseMeta, RpcMeta, Signal, Step, parse},
         service::StreamOffer,
         streaming::StreamConfig,
-        wire::{FRAME_HEADER_LEN, Limits, MessageBuf, ResponseMeta, RpcMeta, Signal, Step, parse},
+        wire::{Limits, MessageBuf},
     },
 };
 

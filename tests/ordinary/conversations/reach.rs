@@ -8,7 +8,7 @@ use testkit::backends::on_card;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
-use ucrpc::raw::wire::FRAME_HEADER_LEN;
+use ucrpc::raw::__private::wire::FRAME_HEADER_LEN;
 
 use super::history::History;
 use super::plan::{Act, FaultKind, Round};

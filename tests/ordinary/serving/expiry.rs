@@ -6,7 +6,10 @@ use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::{
     Bytes, CallContext, Code, Deadline, Server, Status,
-    raw::wire::{Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse},
+    raw::{
+        __private::wire::{RequestMeta, RpcMeta, Step, parse},
+        wire::{Limits, MessageBuf},
+    },
     transport::{ConnectionConfig, Frame},
 };
 

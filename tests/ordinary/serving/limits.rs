@@ -8,7 +8,10 @@ use testkit::wait::until;
 use tokio::sync::watch;
 use ucrpc::{
     CallContext, Channel, Code, CompressType, Server, Status, Streaming,
-    raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse},
+    raw::{
+        __private::wire::{FRAME_HEADER_LEN, RequestMeta, RpcMeta, Step, parse},
+        wire::{Limits, MessageBuf},
+    },
 };
 
 use super::{LONG, connect, serve, work};

@@ -74,15 +74,13 @@ fn turns_are_exact_and_weights_hold(bed: &Bed) {
 fn only_calls_that_may_run_twice_are_hedged(bed: &Bed) {
     type Unsent = Call<Channel, EchoRequest, EchoResponse>;
     type Row = (fn(ChannelBuilder) -> ChannelBuilder, fn(Unsent) -> Unsent, u64);
-    #[allow(deprecated, reason = "`hedge_after` of the channel keeps its meaning")]
-    let rows: [Row; 7] = [
+    let rows: [Row; 6] = [
         (|channel| channel.hedge(MS), |call| call, 10),
         (|channel| channel.hedge(MS), |call| call.repeatable(true), 20),
         (|channel| channel.hedge(MS), |call| call.repeatable(true).max_attempts(1), 10),
         (|channel| channel.hedge(MS), |call| call.repeatable(true).hedge_after(Duration::MAX), 10),
         (|channel| channel, |call| call.hedge_after(MS), 20),
-        (|channel| channel.hedge_after(MS), |call| call, 20),
-        (|channel| channel.hedge_after(MS), |call| call.repeatable(false), 10),
+        (|channel| channel.hedge(MS), |call| call.hedge_after(MS).repeatable(false), 10),
     ];
     let check = |row: usize, (configure, set, runs): Row| {
         let [a, b] = replicas(bed);

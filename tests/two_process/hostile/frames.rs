@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
 use testkit::raw::{Raw, frame, hello as greeting};
-use ucrpc::transport::proto::{
+use ucrpc::transport::__private::proto::{
     control,
     header::{Credit, FrameHeader, HeadPlace, Kind},
     hello::{self, Message, Want},

@@ -7,7 +7,7 @@ use testkit::{
     raw::{Raw, hello as greeting},
     wait::Wait,
 };
-use ucrpc::transport::proto::{
+use ucrpc::transport::__private::proto::{
     header::Credit,
     hello::{self, Fallback, Message, Ready, Want},
 };

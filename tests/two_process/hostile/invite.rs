@@ -19,7 +19,7 @@ use rustix::{
     process::Uid,
 };
 use testkit::raw::{CLOSES, Raw, hello};
-use ucrpc::transport::proto::{
+use ucrpc::transport::__private::proto::{
     hello::{ClientHello, Message, Want},
     negotiate::{RejectCode, SHARED_MEMORY},
 };

@@ -7,7 +7,7 @@ use std::{
 
 use libtest_mimic::Trial;
 use testkit::raw::{CLOSES, expect_closed, hello};
-use ucrpc::transport::proto::hello::{
+use ucrpc::transport::__private::proto::hello::{
     ClientHello, Fallback, LaneSets, Message, Offer, Ready, Response, Transport, Want,
 };
 

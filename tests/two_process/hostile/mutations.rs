@@ -18,7 +18,7 @@ use std::{
 use fastrand::Rng;
 use libtest_mimic::Trial;
 use testkit::raw::CLOSES;
-use ucrpc::transport::proto::{
+use ucrpc::transport::__private::proto::{
     auth::{Transcript, Trust},
     hello::{self, Decoded, Message},
 };

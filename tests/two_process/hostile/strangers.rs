@@ -4,7 +4,7 @@ use std::{fs, net::TcpListener, os::fd::AsRawFd, time::Duration};
 
 use libtest_mimic::Trial;
 use testkit::raw::{Raw, hello as greeting};
-use ucrpc::transport::proto::hello::{self, Message, Want};
+use ucrpc::transport::__private::proto::hello::{self, Message, Want};
 
 use crate::{
     Outcome,

@@ -18,8 +18,9 @@ use testkit::{
 use ucrpc::{
     Channel, Code,
     raw::{
+        __private::wire::{RequestMeta, RpcMeta},
         codec::CompressType,
-        wire::{Limits, MessageBuf, RequestMeta, RpcMeta},
+        wire::{Limits, MessageBuf},
     },
     transport::{Dispatcher, DispatcherConfig, spawn_local},
 };

@@ -19,8 +19,6 @@ use tonic::transport::Error;
 
 use super::channel::Limits;
 use crate::error::transport_error;
-#[allow(unused_imports, reason = "only an older tonic needs it")]
-use crate::older::NewerOptions;
 use crate::options::{AGENT, Options};
 use crate::platform::Tls;
 use crate::{BoxError, BoxFuture};

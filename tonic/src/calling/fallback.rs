@@ -2,7 +2,7 @@
 
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 pub(super) struct Fallback {
     current: Mutex<Option<Channel>>,

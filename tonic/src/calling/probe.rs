@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use ucrpc_transport::{lock::Mutex, log};
+use ucrpc_transport::{__private::Mutex, log};
 
 use super::dial::{Dialler, timers};
 use super::fallback::Fallback;

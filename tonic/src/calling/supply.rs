@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use http::Uri;
 use tokio::runtime::Handle;
-use ucrpc_transport::{Dispatcher, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::connector::Connector;
 use crate::BoxError;

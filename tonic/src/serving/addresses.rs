@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tonic::transport::server::{Connected, TcpConnectInfo};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 /// Lower ports would say that the client is privileged.
 const FIRST_PORT: u16 = 1024;

@@ -23,8 +23,6 @@ use super::port;
 use super::settings::Settings;
 use crate::BoxError;
 use crate::error::transport_error;
-#[allow(unused_imports, reason = "only an older tonic needs it")]
-use crate::older::NewerOptions;
 use crate::options::MAX_HEADERS;
 use crate::platform::Tls;
 

@@ -12,7 +12,7 @@ use tower::{Service, load_shed::error::Overloaded};
 use tracing::{Instrument, Span};
 use ucrpc_rpc::__private::tunnel::tcp_addresses;
 use ucrpc_rpc::call::Peer;
-use ucrpc_transport::{lock::Mutex, log};
+use ucrpc_transport::{__private::Mutex, log};
 
 use super::addresses::{Addresses, Lease};
 use super::app::App;

@@ -10,7 +10,7 @@ use tonic::body::Body;
 use ucrpc_rpc::__private::tunnel::{CallTimer, accept, connection_state, time_call};
 use ucrpc_rpc::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc_rpc::{CallContext, Status, call::Reply, wire::MessageBuf};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::addresses::Addresses;
 use super::app::App;

@@ -8,16 +8,15 @@ use std::{
 use super::receiver::{Frames, Receiver, Serving};
 use crate::shared::inbox::Protocol;
 
-/// A [`Protocol`] that a caller may run while it has borrowed the loop: see [`Receiver::serve_portable`].
-#[doc(hidden)]
+/// Reads a connection without a task. A caller may run it while it has borrowed the loop: see [`Receiver::serve_portable`].
 pub trait Portable: Send + 'static {
-    /// As [`Protocol::read`], but on any thread.
+    /// Takes the frames that have arrived, on any thread. It may send. `cx` wakes [`Self::poll`].
     fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>);
 
-    /// As [`Protocol::postponed`].
+    /// Says that frames wait, and that the turn has run out of time before [`Self::read`].
     fn postponed(&mut self, _frames: &Frames) {}
 
-    /// As [`Protocol::poll`], always on the dispatcher's thread.
+    /// Handles timers, waiting for room and the connection's end, always on the dispatcher's thread.
     fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()>;
 
     /// Returns true if input is urgent only while a caller waits for it. It is asked after each of the other two.
@@ -25,7 +24,7 @@ pub trait Portable: Send + 'static {
 }
 
 impl Receiver {
-    /// As [`Self::serve`].
+    /// Gives the connection to `protocol`. Call this on the dispatcher's own thread, and poll the future there in a task.
     #[doc(hidden)]
     pub fn serve_portable(self, protocol: impl Portable) -> Serving {
         self.serve(|frames| {

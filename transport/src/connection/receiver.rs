@@ -56,8 +56,7 @@ impl Receiver {
 
     /// Gives the connection to a protocol. Call this on the dispatcher's own thread, and poll the future there in a task, which
     /// owns the protocol.
-    #[doc(hidden)]
-    pub fn serve<P: Protocol + 'static>(mut self, make: impl FnOnce(Frames) -> P) -> Serving {
+    pub(super) fn serve<P: Protocol + 'static>(mut self, make: impl FnOnce(Frames) -> P) -> Serving {
         let shared = self.sender.shared();
         let inbox = current::inbox(shared).unwrap_or_else(|| Inbox::new(shared));
         assert!(self.sender.dispatcher().is_current(), "a protocol runs on the dispatcher of its connection");
@@ -176,8 +175,7 @@ impl Receiver {
     }
 }
 
-/// The frames that have arrived for a [`Protocol`].
-#[doc(hidden)]
+/// The frames that have arrived for a [`Portable`](crate::__private::Portable).
 #[expect(missing_debug_implementations, reason = "only for ucrpc's own crates")]
 pub struct Frames {
     pub(super) inbox: Rc<Inbox>,
@@ -194,6 +192,7 @@ impl Frames {
         Some(head)
     }
 
+    /// Takes the next frame.
     #[inline]
     pub fn pop(&mut self) -> Option<Frame> {
         let frame = self.inbox.pop()?;
@@ -219,7 +218,7 @@ impl Frames {
         self.inbox.shared.end().filter(|_| self.left() == 0)
     }
 
-    /// Asks for [`Protocol::read`] in the next turn, after what was sent so far has left.
+    /// Asks for [`Portable::read`](crate::__private::Portable::read) in the next turn, after what was sent so far has left.
     pub fn later(&self) {
         if self.inbox.shared.end().is_some() { self.inbox.waker.borrow().wake_by_ref() } else { self.inbox.wake() }
     }

@@ -64,7 +64,6 @@ pub(crate) fn wake_batch<'a>(handover: &'a LoopHandover, dispatcher: &dispatcher
 }
 
 /// One caller's wait for an answer: see [`Sender::poll_loop`](crate::Sender::poll_loop). Drop it when the wait is over.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct Waiting {
     waiter: Option<Waiter<Box<Lent>>>,

@@ -21,13 +21,12 @@ use crate::{
 };
 
 /// Reads a connection on its dispatcher's thread: see [`Receiver::serve`](crate::Receiver::serve).
-#[doc(hidden)]
-pub trait Protocol {
+pub(crate) trait Protocol {
     /// Takes frames that have arrived. The loop has let go of its connections, so this may send. `cx` wakes [`Self::poll`].
     fn read(&mut self, cx: &mut Context<'_>);
 
     /// Says that frames wait, and that the turn has run out of time before [`Self::read`]. They were read before
-    /// [`turn_began`](crate::turn_began).
+    /// [`turn_began`](crate::turn::turn_began).
     fn postponed(&mut self) {}
 
     /// Does everything else, as a task: timers, waiting for room, and the end. The connection's end wakes it.
@@ -42,7 +41,7 @@ pub(crate) struct Inbox {
     pub(crate) is_woken: Cell<bool>,
     /// The id of the dispatcher, if the reader is a protocol.
     pub(crate) called_by: Cell<Option<u64>>,
-    /// The protocol is [`Portable`](crate::Portable).
+    /// The protocol is [`Portable`](crate::connection::Portable).
     pub(crate) is_portable: Cell<bool>,
     pub(crate) protocol: RefCell<Option<Box<dyn Protocol>>>,
 }

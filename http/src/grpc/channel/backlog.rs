@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 /// How many streams h2 may hold without having written their headers.
 const UNOPENED: usize = 64;

@@ -3,7 +3,10 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ucrpc_rpc::{ClientInterceptor, Deadline, Place, Status, client::Interceptors, codec::MAX_MESSAGE_SIZE};
+use ucrpc_rpc::{
+    __private::{Interceptors, MAX_MESSAGE_SIZE},
+    ClientInterceptor, Deadline, Place, Status,
+};
 use ucrpc_transport::{ConnectionConfig, Tls};
 
 use super::{GrpcChannel, Inner, Link, Target, liveness::Keepalive};

@@ -16,10 +16,11 @@ use h2::client::ResponseFuture;
 use hyper::{HeaderMap, Response, StatusCode};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{
+    __private::LateMetadata,
     Code, Metadata, Origin, Status,
     call::{CallOptions, CallStats, MethodName, RawResponse},
     client::RawCall,
-    streaming::{LateMetadata, RawRequests},
+    streaming::RawRequests,
 };
 
 use super::{

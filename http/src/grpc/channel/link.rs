@@ -18,7 +18,7 @@ use h2::client::{Connection, SendRequest};
 use hyper::http::uri::{Authority, Scheme};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::{Address, ConnectionConfig, Dispatcher, lock::Mutex, log};
+use ucrpc_transport::{__private::Mutex, Address, ConnectionConfig, Dispatcher, log};
 
 use super::{
     backlog::Backlog,

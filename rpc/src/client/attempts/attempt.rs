@@ -5,7 +5,7 @@ use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::{Mail, peer};
-use ucrpc_transport::{Frame, Waiting};
+use ucrpc_transport::{__private::Waiting, Frame};
 
 use crate::call::{CallOptions, ResponseMemory};
 use crate::client::balance::{Outcome, Picked};

@@ -8,14 +8,14 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use prost::Message;
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
 use super::subchannel::Found;
+use crate::call::decode::decode_response_message;
 use crate::call::{Among, RawResponse, Response};
 use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
 use crate::cluster::{Endpoint, MAX_SERVERS};
-use crate::codec::decode_response_message;
 use crate::{Code, Deadline, Status};
 
 /// A call that consists of others. Dropping it cancels them.

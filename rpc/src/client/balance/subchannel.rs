@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
 use ucrpc_transport::__private::{Retry, outage::Succession, route};
-use ucrpc_transport::{Address, Observer, Transport, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, Address, Observer, Transport};
 
 use self::reconnect::Reconnect;
 use super::choice::Outcome;

@@ -195,7 +195,7 @@ fn a_channel_that_joins_a_watch_gets_no_outdated_list() {
             feeds.send((feed.clone(), alive)).unwrap();
             let _ = gone.recv();
         };
-        shared_watch("joined".to_owned(), is_pushed, look, move || stops.send(()).unwrap())
+        super::shared_watch("joined".to_owned(), is_pushed, look, move || stops.send(()).unwrap())
     };
     let (mut first, (feed, _alive)) = (join(true), started.recv().unwrap());
     feed.send(Ok(servers(2)));

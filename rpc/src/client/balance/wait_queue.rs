@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use crate::call::CallOptions;
 

@@ -37,7 +37,7 @@ impl Latencies {
     /// Records how long a call has waited for its dispatcher, and returns the time. It may have been `read` many turns ago.
     pub(in crate::server) fn begin(&self, read: Instant) -> Instant {
         let now = Instant::now();
-        if let Some(arrived) = ucrpc_transport::arrived_after() {
+        if let Some(arrived) = ucrpc_transport::__private::arrived_after() {
             self.waits.record(now.saturating_duration_since(read.min(arrived)));
         }
         now

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::PerProcess, lock::Mutex};
+use ucrpc_transport::__private::{Mutex, PerProcess};
 
 use super::{Calls, counted_code, grpc_key, timeout_slack};
 use crate::{Code, Status};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::__private::Mutex;
 
 use super::backlog::{Abandoned, Backlog, Mark, MethodKey};
 use super::clock;

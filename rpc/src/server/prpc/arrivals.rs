@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Dispatcher, Frame, Frames, Purpose};
+use ucrpc_transport::{__private::Frames, Dispatcher, Frame, Purpose};
 
 use crate::server::dispatch::{Admitted, Method};
 use crate::server::shared::ServerInner;

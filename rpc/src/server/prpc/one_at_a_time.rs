@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use ucrpc_transport::lock::{Mutex, MutexGuard};
+use ucrpc_transport::__private::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub(super) struct OneAtATime {

@@ -12,7 +12,10 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 
 use slab::Slab;
-use ucrpc_transport::{__private::resume_host, lock::Mutex, more_tasks, spawn_local};
+use ucrpc_transport::{
+    __private::{Mutex, more_tasks, resume_host},
+    spawn_local,
+};
 
 use super::by_id::Calls;
 use super::one_at_a_time::OneAtATime;

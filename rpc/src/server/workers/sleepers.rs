@@ -5,8 +5,8 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
+use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::__private::os::ThreadWatch;
-use ucrpc_transport::lock::Mutex;
 
 /// The threads of a pool.
 #[derive(Default)]

@@ -7,7 +7,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, Semaphore};
-use ucrpc_transport::{__private::window::Reader, Dispatcher, Sender, lock::Mutex};
+use ucrpc_transport::{
+    __private::{Mutex, window::Reader},
+    Dispatcher, Sender,
+};
 
 use super::allowance::Allowance;
 use super::config::TunnelConfig;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::{SendError, Sender, lock::Mutex};
+use ucrpc_transport::{__private::Mutex, SendError, Sender};
 
 use crate::wire::tunnel::{CONNECTION, Control};
 

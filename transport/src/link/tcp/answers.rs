@@ -13,7 +13,6 @@ use crate::{
 };
 
 /// Watches the peer of a TCP socket that the application has [taken](crate::Connection::take_socket).
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct SocketWatch(Answers, Option<Keepalive>);
 
