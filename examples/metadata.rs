@@ -136,7 +136,8 @@ pub(crate) async fn demonstrate(name: &str) -> Result<(), Error> {
     let files = FilesClient::new(ucrpc_names::cluster(name)?.timeout(2 * LEASE).connect().await?);
     let mut tokens = Vec::new();
     for path in ["/a", "/b", "/a"] {
-        let file = files.open(Path { path: path.to_owned() }).await?;
+        // A path keeps its inode, so the call may run twice.
+        let file = files.open(Path { path: path.to_owned() }).repeatable(true).await?;
         let (number, token) = leaders.recv().await.ok_or("no server runs")?;
         println!("server {number} with token {token}: {path} has inode {}", file.inode);
         tokens.push(token);

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use prost_build::{Method, Service, ServiceGenerator};
-use prost_types::FileDescriptorSet;
+use prost_types::{FileDescriptorSet, method_options::IdempotencyLevel};
 
 /// Generates the code of services.
 #[derive(Debug)]
@@ -107,8 +107,8 @@ fn write_call(full: &str, method: &Method, buf: &mut String) {
     put!(buf, "                rpc::MethodName::from_static(\"{full}\", \"{proto_name}\"),");
     put!(buf, "                {request},");
     put!(buf, "            )");
-    // 0 is `IDEMPOTENCY_UNKNOWN`.
-    if method.options.idempotency_level.is_some_and(|level| level != 0) {
+    // `IDEMPOTENT` is not enough. The first copy of a repeated write can arrive after the caller's next write, and undo it.
+    if method.options.idempotency_level() == IdempotencyLevel::NoSideEffects {
         put!(buf, "            .repeatable(true)");
     }
     put!(buf, "        }}");

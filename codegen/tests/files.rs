@@ -154,8 +154,8 @@ fn a_descriptor_set_takes_the_place_of_files_that_only_protoc_reads() {
 }
 
 #[test]
-fn methods_with_an_idempotency_level_may_run_twice() {
-    for (level, marks) in [("IDEMPOTENT", 1), ("NO_SIDE_EFFECTS", 1), ("IDEMPOTENCY_UNKNOWN", 0)] {
+fn only_methods_without_side_effects_may_run_twice() {
+    for (level, marks) in [("IDEMPOTENT", 0), ("NO_SIDE_EFFECTS", 1), ("IDEMPOTENCY_UNKNOWN", 0)] {
         let text = format!(
             "syntax = \"proto3\"; package p; message M {{}}
              service S {{ rpc Get(M) returns (M) {{ option idempotency_level = {level}; }} rpc Add(M) returns (M); }}"

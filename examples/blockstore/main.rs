@@ -101,7 +101,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Command::Serve { .. } => unreachable!("see above"),
         Command::Put { file } => {
             let content = Bytes::from(tokio::fs::read(file).await?);
-            println!("{}", store.put(PutRequest {}).attachment(content).await?.id);
+            println!("{}", store.put(PutRequest {}).attachment(content).repeatable(true).await?.id);
         }
         Command::Get { id } => io::stdout().write_all(store.get(GetRequest { id }).await?.attachment())?,
         Command::List { prefix } => {

@@ -149,7 +149,8 @@ impl BlockStore for Replica {
         let mut copies = JoinSet::new();
         for peer in self.peers.iter().filter(|_| !is_replica) {
             let call = peer.put(PutRequest {}).attachment(content.clone()).metadata(TENANT, tenant.clone());
-            copies.spawn(call.into_future());
+            // The content of a block never changes, so a late copy of this call does no harm.
+            copies.spawn(call.repeatable(true).into_future());
         }
         let block = self.write(&tenant, content).await?;
         if is_replica {

@@ -2,7 +2,7 @@
 
 import dataclasses
 
-from google.protobuf.descriptor_pb2 import MethodDescriptorProto, ServiceDescriptorProto
+from google.protobuf.descriptor_pb2 import MethodDescriptorProto, MethodOptions, ServiceDescriptorProto
 
 from ._names import Comments, Names, escaped, indented, snake_case
 
@@ -42,7 +42,7 @@ def write_service(
         flags = {
             "client_streaming": declared.client_streaming,
             "server_streaming": declared.server_streaming,
-            "repeatable": declared.options.idempotency_level != 0,
+            "repeatable": declared.options.idempotency_level == MethodOptions.NO_SIDE_EFFECTS,
         }
         arguments = [f'"{full}/{declared.name}"', method.request, method.response]
         arguments += [f"{flag}=True" for flag, is_set in flags.items() if is_set]

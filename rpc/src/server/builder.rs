@@ -396,7 +396,7 @@ impl ServerBuilder {
     ///
     /// After that, the server closes the connections that have never sent anything. A client may send its first request at that
     /// very moment. The server's host then does not acknowledge the request, so the channel knows that the call has not run, and
-    /// retries it. A TCP proxy acknowledges the request itself, so behind one, such a call fails unless it is idempotent. Clients
+    /// retries it. A TCP proxy acknowledges the request itself, so behind one, such a call fails unless it is repeatable. Clients
     /// on `auto://` are not affected, because they send a hello as soon as they connect.
     ///
     /// # Errors

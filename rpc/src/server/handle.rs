@@ -152,7 +152,7 @@ impl Server {
     /// A paused client without a running call delays this by up to 3 s with the default keepalive. If responses still
     /// wait for it, it has the grace period to take them, and then the connection's `linger` time. When such a client
     /// resumes, it may send a call before it notices the closed connection. That call can fail with `EEOF` unless it is
-    /// idempotent, because the client cannot tell that it did not run.
+    /// repeatable, because the client cannot tell that it did not run.
     ///
     /// # Cancel safety
     ///

@@ -7,8 +7,8 @@ use crate::client::Call;
 use crate::cluster::Hash;
 
 impl<C, Req, Resp> Call<C, Req, Resp> {
-    /// Says whether the handler may run twice. The default is `true` for methods with an `idempotency_level` in their
-    /// `.proto` file.
+    /// Says whether the handler may run twice. The default is `true` for methods with `idempotency_level = NO_SIDE_EFFECTS` in their
+    /// `.proto` file. `IDEMPOTENT` does not count, because a late copy of a write could undo a later write.
     ///
     /// With `true`, the call is repeated after a broken connection, and [hedged](crate::client::ChannelBuilder::hedge). With `false`,
     /// it is repeated only if its handler certainly did not run, whatever else is set. So is every call that opens a stream.
