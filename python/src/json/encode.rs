@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
+    fmt::NumBuffer,
     io::Write,
     iter::Skip,
 };
@@ -51,7 +52,7 @@ pub(crate) fn write_string(text: &mut Vec<u8>, string: &Bound<'_, PyString>) -> 
 
 pub(crate) fn write_integer(text: &mut Vec<u8>, number: &Bound<'_, PyAny>) -> PyResult<()> {
     match number.extract::<i64>() {
-        Ok(number) => text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+        Ok(number) => text.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes()),
         Err(_) => text.extend_from_slice(number.str()?.to_str()?.as_bytes()),
     }
     Ok(())

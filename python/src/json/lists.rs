@@ -4,6 +4,8 @@
 //! They hold the list's lock meanwhile, because `PYTHON_GIL=0` overrides the module's request for the GIL. In a build of Python that
 //! always has the GIL, that lock costs nothing.
 
+use std::fmt::NumBuffer;
+
 use pyo3::{
     ffi,
     prelude::*,
@@ -61,7 +63,7 @@ pub(super) fn write_integers(text: &mut Vec<u8>, list: &Bound<'_, PyList>) -> us
 
 fn write_digits(text: &mut Vec<u8>, number: i64) {
     if !(1..100_000_000).contains(&number) {
-        return text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+        return text.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
     }
 
     // Eight digits fit into a word, and storing that needs no call of `memcpy`.
