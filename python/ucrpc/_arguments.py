@@ -14,7 +14,7 @@ import numpy as np
 
 from . import _json, _native, _unset
 from ._audit import Audit, is_flagged
-from ._decorators import is_generator
+from ._decorators import is_generator, signature_of
 from ._dtypes import Array
 from ._errors import Internal, InvalidArgument, RpcError, bad_response
 from ._layout import Malformed
@@ -46,7 +46,7 @@ class Signature:
     """A function whose values arrive as JSON has them. Simple annotations are checked."""
 
     def __init__(self, function: Callable[..., Any]):
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
         if any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in parameters):
             raise TypeError("arguments travel by name, so a method cannot have *args or positional-only parameters")
 
@@ -131,7 +131,7 @@ class TypedSignature(Signature):
 
         self._slots = {
             name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}")
-            for name in inspect.signature(function).parameters
+            for name in signature_of(function).parameters
         }
         self._takes_models = any(it.has_models for it in self._slots.values())
         self._watches_arguments = True

@@ -6,6 +6,7 @@ coroutine, as one for logging does, or consume it, as one with `asyncio.run` doe
 
 import ast
 import inspect
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -49,3 +50,14 @@ def _passes_result_on(wrapper: Any) -> bool:
 
     returned = [it.value for it in nodes if isinstance(it, ast.Return)]
     return bool(returned) and all(is_call(it) or (isinstance(it, ast.Name) and it.id in variables) for it in returned)
+
+
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
+    """`inspect.signature`, also for a function whose annotations name something that only the type checker sees."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
+        )
+    return inspect.signature(function, follow_wrapped=follow_wrapped)

@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 from . import _json, _native, _staging, _steps
 from ._arguments import Signature
 from ._context import Context, check_alive
+from ._decorators import signature_of
 from ._errors import InvalidArgument, bad_request
 from ._layout import Malformed
 from ._ownership import Owner
@@ -23,8 +24,8 @@ class Destination:
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
 
-        known = inspect.signature(method).parameters
-        wanted = inspect.signature(choose).parameters.values()
+        known = signature_of(method).parameters
+        wanted = signature_of(choose).parameters.values()
         for it in wanted:
             if it.name not in known and it.default is it.empty:
                 raise TypeError(f"into takes {it.name!r}, which is no parameter of its method")

@@ -9,7 +9,7 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 from . import _json
 from ._arguments import Signature, TypedSignature
 from ._context import Context
-from ._decorators import is_async
+from ._decorators import is_async, signature_of
 from ._destination import Chooser, Destination
 from ._errors import bad_request
 from ._handler import Handler
@@ -83,8 +83,8 @@ def _is_instance_method(member: Any) -> bool:
 
 def _compare_defaults(declared: Callable[..., Any], served: Callable[..., Any], path: str) -> None:
     """A caller sends only the arguments that it was given, so a default in the interface is never used."""
-    ours = inspect.signature(served).parameters
-    for name, it in inspect.signature(declared).parameters.items():
+    ours = signature_of(served).parameters
+    for name, it in signature_of(declared).parameters.items():
         if (
             name in ours
             and it.default is not it.empty
@@ -108,8 +108,6 @@ class Service(Servable):
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
-    - In an older torch, such as 2.6, `from_dlpack` refuses 8-bit floats. Annotate those as `torch.Tensor`, or receive
-      them with `into`.
 
     Otherwise values arrive in JSON's form: tensors as NumPy's arrays, tuples as lists, and keys as strings.
     Dataclasses, models and sets are refused, and the server logs one warning about the annotations that cannot hold.
@@ -196,8 +194,8 @@ class Service(Servable):
         Tensors on a GPU that could change before they leave are cloned on their device first: in async streams, and as
         results of async handlers or behind interceptors. Large results in pieces are not cloned, as described below.
 
-        A call travels in pieces if its arguments or the caller's `into` have more than 64 MiB or 10,000 arrays, the
-        method does not stream, and both sides are newer than 0.1.1. Metrics list it as `METHOD:pieces`.
+        A call travels in pieces if its arguments or the caller's `into` have more than 64 MiB or 10,000 arrays, and
+        the method does not stream. Metrics list it as `METHOD:pieces`.
 
         - Untyped services and calls by name do that only with a `max_message` of 2 GiB or more. Such a channel also
           asks for pieces wherever a result's annotation allows arrays, so give frequent small calls another channel.

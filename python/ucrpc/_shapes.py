@@ -140,8 +140,8 @@ def _fields_of(kind: Any) -> dict[str, Any]:
         names = [it.name for it in dataclasses.fields(kind)]
     elif issubclass(kind, msgspec.Struct):
         names = list(kind.__struct_fields__)
-    elif issubclass(kind, dict) and hasattr(kind, "__required_keys__"):
-        names = list(kind.__annotations__)
+    elif issubclass(kind, dict) and hasattr(kind, "__required_keys__") and hasattr(kind, "__optional_keys__"):
+        names = sorted(kind.__required_keys__ | kind.__optional_keys__)
     else:
         names = getattr(kind, "_fields", []) if issubclass(kind, tuple) else []
 

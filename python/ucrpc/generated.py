@@ -1,10 +1,6 @@
-"""What the code of `python -m ucrpc.gen` uses. Programs should not use it themselves.
-
-Files that were generated once keep working with later versions of the package.
-"""
+"""What the code of `python -m ucrpc.gen` uses. Programs should not use it themselves."""
 
 import dataclasses
-import inspect
 import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
@@ -17,7 +13,7 @@ from ._async_channel import AsyncChannel
 from ._async_stream import AsyncStream
 from ._channel import Channel, Stream
 from ._context import Context
-from ._decorators import is_async
+from ._decorators import is_async, signature_of
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
 from ._handler import Handler, as_async
 from ._native import Unread
@@ -154,7 +150,7 @@ class Base(Servable):
         if definitions == 1 and is_misnamed:
             raise TypeError(f"{owner}.{declared} would never be called: name it {name}")
         try:
-            inspect.signature(getattr(self, name), follow_wrapped=False).bind(None, None)
+            signature_of(getattr(self, name), follow_wrapped=False).bind(None, None)
         except TypeError:
             raise TypeError(f"{owner}.{name} must take a request and a context") from None
 
