@@ -127,7 +127,7 @@ def test_a_result_leaves_during_a_capture_that_is_local_to_its_thread():
 @pytest.mark.parametrize("name", ["plain", "awaited"])
 def test_the_interceptor_of_the_manual_gives_handlers_their_settings(name):
     manual = {"local_rank": LAST.index, "contextlib": contextlib, "torch": torch, "ucrpc": ucrpc}
-    exec(blocks("docs/python.md", "python,cuda")[0], manual)
+    exec(blocks("docs/gpu.md", "python,cuda")[0], manual)
     service = ucrpc.Service("test.Settings", typed=True)
 
     @service.method
