@@ -62,7 +62,7 @@ LAST = torch.device(FIRST.type, torch.accelerator.device_count() - 1)
 
 
 def another_stream(device):
-    """A context manager, which the device-neutral stream of torch 2.6 is not."""
+    """A context manager."""
     return torch.cuda.stream(torch.cuda.Stream(device)) if IS_CUDA else torch.Stream(device)
 
 

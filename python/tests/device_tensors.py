@@ -6,7 +6,6 @@ import dataclasses
 import itertools
 import os
 import random
-import runpy
 import sys
 import threading
 import time
@@ -482,8 +481,46 @@ def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
-def test_the_released_program_runs(transport):
-    runpy.run_path(f"{HERE}/released/0ad3bee0/tensors.py")["main"](FIRST, listen_address(transport))
+def test_a_model_with_tensors_on_both_sides_is_loaded_and_fetched(transport):
+    def new_state(value):
+        return {
+            "weight": torch.full((300, 700), value, dtype=torch.float32).to(FIRST),
+            "bias": torch.full((300,), value, dtype=torch.bfloat16).to(FIRST),
+            "step": torch.tensor([value]),
+        }
+
+    def has_only(state, value):
+        return len(state) == 3 and all((it.cpu() == value).all() for it in state.values())
+
+    served = new_state(0)
+    service = ucrpc.Service(NAME, typed=True)
+
+    @service.method(into=lambda: {"state": served})
+    def load(state: State) -> bool:
+        return state["weight"].data_ptr() == served["weight"].data_ptr()
+
+    @service.method
+    async def weights() -> State:
+        return served
+
+    @service.method
+    def multiples(x: torch.Tensor) -> Iterator[torch.Tensor]:
+        assert x.is_cpu
+        return ((x * n).to(FIRST) for n in range(3))
+
+    with ucrpc.Server(listen_address(transport), service) as server, connected(server.address) as channel:
+        assert channel.bind(load)(new_state(1)) and has_only(served, 1)
+        assert ucrpc.future(channel.bind(load), new_state(2)).result()
+
+        own = new_state(0)
+        channel.bind(weights, into=own)()
+        assert has_only(own, 2)
+
+        # Without `into`, tensors arrive on the host.
+        fetched = channel.bind(weights)()
+        assert has_only(fetched, 2) and all(it.is_cpu for it in fetched.values())
+        items = channel.bind(multiples)(torch.ones(2).to(FIRST))
+        assert [it.tolist() for it in items] == [[0, 0], [1, 1], [2, 2]]
 
 
 PAUSABLE = """
@@ -580,5 +617,5 @@ def test_small_floats_travel_from_and_to_the_host(name):
 
 
 def test_the_program_of_the_manual_runs():
-    [program] = blocks("docs/python.md", "python,gpu")
+    [program] = blocks("docs/gpu.md", "python,gpu")
     exec(program.replace('"cuda"', f'"{FIRST}"'), {})

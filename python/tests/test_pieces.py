@@ -17,7 +17,6 @@ import numpy as np
 import pytest
 from support import HERE, PATIENCE, listen_address, run, start, until
 from test_cancellation import at_each_turn, eventually
-from test_released import PYTHONS
 
 import ucrpc
 from ucrpc import _binding, _native, _pieces, _runners, _served_pieces
@@ -396,9 +395,8 @@ with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
 """
 
 
-@pytest.mark.parametrize("build", PYTHONS)
-def test_a_server_without_pieces_gets_whole_messages(build: str) -> None:
-    with start(*PYTHONS[build], "-c", WITHOUT_PIECES) as child:
+def test_a_server_without_pieces_gets_whole_messages() -> None:
+    with start(sys.executable, "-c", WITHOUT_PIECES) as child:
         channel = ucrpc.Channel(child.address, timeout=PATIENCE, max_message=HUGE)
         for sent in (np.arange(3), np.arange(100_000)):
             remote = channel.proxy(Store, "test.Store")
@@ -423,16 +421,11 @@ else:
         print(server.address, flush=True)
         sys.stdin.read()
 """
-# These are the releases that this run has built, except the first, which has no typed services. Those up to b3e077ae
-# know no batches.
-WITH_PIECES = [it for it in PYTHONS if it != "768573b6"]
-PAIRS = [(client, server) for client in WITH_PIECES for server in WITH_PIECES if "today" in (client, server)]
 
 
-@pytest.mark.parametrize(("client", "server"), PAIRS)
-def test_pieces_travel_over_ucx_whether_or_not_the_peer_knows_batches(client: str, server: str) -> None:
-    with start(*PYTHONS[server], "-c", ECHOES) as child:
-        run(*PYTHONS[client], "-c", ECHOES, child.address)
+def test_pieces_travel_between_processes_over_ucx() -> None:
+    with start(sys.executable, "-c", ECHOES) as child:
+        run(sys.executable, "-c", ECHOES, child.address)
 
 
 def test_a_handler_that_raises_unimplemented_runs_once() -> None:

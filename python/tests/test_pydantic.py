@@ -278,7 +278,6 @@ def test_a_constraint_edits_no_text() -> None:
             remote.echo(Tag.model_construct(text="B"))
 
 
-@pytest.mark.skipif(pydantic.VERSION.startswith("2.11."), reason="this pydantic has no exclude_if")
 @pytest.mark.parametrize("hint", [int, int | str])
 def test_a_field_that_its_condition_excludes_gets_one_warning(hint: Any, caplog: pytest.LogCaptureFixture) -> None:
     class Limit(BaseModel):
@@ -478,3 +477,15 @@ def test_a_default_of_the_interface_that_differs_gets_a_warning(caplog: pytest.L
     ucrpc.Service.of(Engine(), "test.Engine", interface=Interface)
     [warning] = [it for it in caplog.messages if "default" in it]
     assert "'top_p'" in warning
+
+
+def test_an_old_pydantic_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Plain(pydantic.BaseModel):
+        text: str
+
+    def echo(value: Plain) -> Plain:
+        return value
+
+    monkeypatch.setattr(pydantic, "VERSION", "2.13.4")
+    with pytest.raises(TypeError, match="pip install --upgrade pydantic"):
+        ucrpc.Service("test.Old", typed=True).method(echo)

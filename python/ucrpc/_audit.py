@@ -198,15 +198,14 @@ def _reason(error: Any) -> str:
 
 
 def _may_exclude(kind: Any) -> bool:
-    # pydantic 2.11 has no `exclude_if`.
-    return any(it.exclude or getattr(it, "exclude_if", None) for it in kind.model_fields.values())
+    return any(it.exclude or it.exclude_if for it in kind.model_fields.values())
 
 
 def _lost_by_exclusion(kind: Any, model: Any) -> set[str]:
     lost = set()
     for name in kind.model_fields.keys() & model.model_fields_set:
         field = kind.model_fields[name]
-        condition = getattr(field, "exclude_if", None)
+        condition = field.exclude_if
         value = vars(model).get(name)
         if field.exclude or (condition and condition(value) and not _are_equal(value, field.default)):
             lost.add(name)

@@ -24,7 +24,7 @@ def is_on_device(value: Any) -> bool:
     if not is_tensor or value.is_cpu or value.is_meta:
         return False
     if not hasattr(torch(), "accelerator"):
-        raise TypeError("a tensor on a GPU needs torch 2.6 or newer: otherwise, send tensor.cpu()")
+        raise TypeError("a tensor on a GPU needs a newer torch: upgrade it, or send tensor.cpu()")
     accelerator = torch().accelerator.current_accelerator()
     return accelerator is not None and accelerator.type == value.device.type
 

@@ -1,6 +1,5 @@
 """Tensors of other libraries as arrays, and arrays for them, also for types that NumPy's own DLPack lacks."""
 
-import functools
 import sys
 import types
 from typing import Any, Protocol
@@ -43,21 +42,9 @@ def check_storage(tensor: Any, address: int, itemsize: int) -> None:
         )
 
 
-@functools.cache
-def _float8_names(torch: Any) -> dict[Any, str]:
-    """torch's 8-bit floats. The DLPack of its older versions lacks them, so they pass through it as `uint8`."""
-    return {getattr(torch, it): it for it in _dtypes.EXTENDED if it.startswith("float8") and hasattr(torch, it)}
-
-
 def to_array(tensor: Any) -> Array:
     """An array that shares the tensor's memory."""
-    torch: Any = sys.modules.get("torch")
-    is_of_torch = isinstance(tensor, getattr(torch, "Tensor", ()))
-    float8 = _float8_names(torch).get(tensor.dtype) if is_of_torch else None
     try:
-        # The view would hide that a tensor requires a gradient, for which the export refuses it.
-        if float8 and not tensor.requires_grad:
-            tensor = tensor.view(torch.uint8)
         capsule = _export(tensor)
     except (BufferError, RuntimeError, ValueError) as error:
         raise TypeError(f"the tensor cannot travel: {error}") from None
@@ -66,7 +53,7 @@ def to_array(tensor: Any) -> Array:
         raise TypeError(
             f"tensors of dtype {getattr(tensor, 'dtype', kind)} cannot travel: send a view of them as uint8"
         )
-    dtype = _dtypes.by_name(float8 or _NAMES[kind])
+    dtype = _dtypes.by_name(_NAMES[kind])
     if 0 in shape:
         return np.empty(shape, dtype)
     check_storage(tensor, address, dtype.itemsize)
@@ -86,8 +73,6 @@ def to_torch(array: Array) -> Any:
     torch = sys.modules["torch"]
     if min(array.strides, default=0) < 0:
         array = array.copy()
-    if array.itemsize == 1 and (name := _dtypes.name_of(array.dtype)) in _float8_names(torch).values():
-        return torch.from_dlpack(array.view(np.uint8)).view(getattr(torch, name))
     return torch.from_dlpack(array.view(ExtendedArray))
 
 

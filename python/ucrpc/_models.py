@@ -38,8 +38,8 @@ class Restorer:
         }
         """The names and the aliases of the fields."""
 
-        # `by_name` does not pass an `__init__`, and before pydantic 2.14 no wrap validator either.
-        self._needs_aliases = bool(aliases) and (has_init or "function-wrap" in kinds)
+        # `by_name` does not pass an `__init__`.
+        self._needs_aliases = bool(aliases) and has_init
         # A dictionary may use aliases, unless one is also the name of another field.
         self._accepts_aliases = self._needs_aliases or not any(crossed)
 

@@ -96,7 +96,7 @@ class StreamOptions(TypedDict, total=False):
 
     `send`: What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
       Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
-      message may take 8 MiB. Above 32 KiB, both sides must be newer than 0.1.1.
+      message may take 8 MiB.
 
     `key`: With consistent hashing, calls with the same key go to the same server.
 

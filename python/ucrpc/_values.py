@@ -164,8 +164,17 @@ def _check(part: Any) -> None:
         return
 
     kind = part.cls
-    if not (is_tensor(kind) or is_model(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
+    if is_model(kind):
+        _check_pydantic()
+    elif not (is_tensor(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
         raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
+
+
+def _check_pydantic() -> None:
+    """It is no dependency, so pip does not check its version. An older one loses aliased fields in wrap validators."""
+    version = sys.modules["pydantic"].VERSION
+    if tuple(map(int, version.split(".")[:2])) < (2, 14):
+        raise TypeError(f"models need pydantic 2.14 or newer, not {version}: run pip install --upgrade pydantic")
 
 
 def _convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:

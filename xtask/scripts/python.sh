@@ -1,8 +1,9 @@
 #!/bin/sh
 # python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
-#   It also installs the oldest pydantic that we support, and in python/target/released the wheels that releases.sh chooses.
-# python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
-# python.sh test [ARGUMENT...]: runs pytest against that wheel. With UCRPC_LONG=1, the wheels of all releases are peers.
+# python.sh test [ARGUMENT...]: runs pytest against that wheel, with the system's Python. CI's is the oldest that we support.
+# python.sh newest-build: after build, installs that wheel in python/target/newest, with the latest libraries. The interpreter is
+#   NEWEST_PYTHON, by default conda-forge's.
+# python.sh newest [ARGUMENT...]: runs the tests there that depend most on the interpreter. With UCRPC_LONG=1, it runs all tests.
 # python.sh uvloop [ARGUMENT...]: runs the tests of asyncio again, with uvloop in all processes. With UCRPC_LONG=1, it runs all tests.
 # python.sh free-threaded [ARGUMENT...]: after build, installs a wheel for free-threaded Python in python/target/free-threaded, and runs
 #   the tests that need it. The interpreter is FREE_THREADED_PYTHON, by default conda-forge's.
@@ -21,47 +22,9 @@ cd "$(dirname "$0")/../../python"
 unset CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER
 out=$PWD/target
 bin=$out/venv/bin
-# The oldest torch that we support, and the newest.
-cuda_torches=${CUDA_TORCHES:-2.6.0 2.16.0}
+cuda_torches=${CUDA_TORCHES:-2.16.0}
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true MYPY_CACHE_DIR="$out/mypy"
 pip_install() { "$bin/pip" install --quiet --disable-pip-version-check "$@"; }
-
-# Builds the wheel of the commit $1 from the history, into the folder $2.
-build_released() (
-    mkdir -p "$2"
-    source=$(mktemp -d)
-    trap 'rm -rf "$source"' EXIT
-    git -C .. archive "$1" | tar -x -C "$source"
-    cd "$source/python"
-
-    # With today's target folder and flags, other people's crates are built once. The native module has the same file
-    # name in both builds, so neither may find the other's.
-    export CARGO_TARGET_DIR="$out" CARGO_INCREMENTAL=0
-    cargo clean --quiet --locked -p ucrpc-python
-    "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out dist
-    cargo clean --quiet --locked -p ucrpc-python
-
-    # The wheel gets its name only when it is whole.
-    cp dist/*.whl "$2/partial.$$"
-    mv "$2/partial.$$" "$2/$(basename dist/*.whl)"
-)
-
-install_released() {
-    cache=${XDG_CACHE_HOME:-$HOME/.cache}/ucrpc/released/$1
-    if ! ls "$cache"/*.whl >/dev/null 2>&1; then
-        build_released "$1" "$cache"
-    fi
-    rm -rf "$out/released/$1"
-    pip_install --no-deps --target "$out/released/$1" "$cache"/*.whl
-}
-
-install_chosen_releases() {
-    UCRPC_RELEASES=$(sh ../xtask/scripts/releases.sh python)
-    export UCRPC_RELEASES
-    for release in $UCRPC_RELEASES; do
-        install_released "$release"
-    done
-}
 
 install_cuda_torch() {
     python=$out/cuda/$1/bin/python
@@ -82,11 +45,9 @@ case $action in
 build)
     test -x "$bin/pip" || python3 -m venv "$out/venv"
     pip_install -r tests/requirements.txt
-    pip_install --upgrade --target "$out/oldest-pydantic" pydantic==2.11.0
     "$bin/ruff" check .
     "$bin/ruff" format --check .
     rm -rf "$out/dist"
-    install_chosen_releases
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
     export RUSTC_WORKSPACE_WRAPPER="$PWD/../xtask/scripts/rustc-clippy.sh"
     "$bin/maturin" build --quiet --profile dev --features ucrpc/__card --interpreter "$bin/python" --out "$out/dist"
@@ -102,16 +63,24 @@ build)
     MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc examples/sharded examples/beside_grpcio \
         tests/test_*.py tests/servers.py tests/support.py
     ;;
-api)
-    "$bin/python" tests/api.py >../tests/api/python.txt
-    ;;
 test)
-    install_chosen_releases
     cd tests
     exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
+newest-build)
+    bin=$out/newest/bin
+    test -x "$bin/pip" || "${NEWEST_PYTHON:-../target/tools/python-newest/bin/python}" -m venv "$out/newest"
+    pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec protobuf pytest-xdist uvloop
+    pip_install --force-reinstall --no-deps "$out"/dist/*.whl
+    ;;
+newest)
+    cd tests
+    if [ -z "${UCRPC_LONG:-}" ]; then
+        set -- test_annotations.py test_arrays.py test_handlers.py test_manual.py test_objects.py test_pydantic.py test_typed.py -k 'not tcp' "$@"
+    fi
+    exec "$out/newest/bin/python" -m pytest --quiet --numprocesses=2 --dist=worksteal "$@"
+    ;;
 uvloop)
-    install_chosen_releases
     cd tests
     UCRPC_UVLOOP=1 PYTHONPATH=$PWD/on_uvloop exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal "$@"
     ;;
@@ -132,14 +101,14 @@ portable)
         "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/portable/dist"
     pip_install --no-deps --target "$out/portable/site" "$out"/portable/dist/*.whl
     cd tests
-    UCRPC_PORTABLE=1 UCRPC_RELEASES=none PYTHONPATH=$out/portable/site exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
-        --ignore=test_released.py -m 'not linux' -k 'not shm and not ucx' "$@"
+    UCRPC_PORTABLE=1 PYTHONPATH=$out/portable/site exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
+        -m 'not linux' -k 'not shm and not ucx' "$@"
     ;;
 torch)
     bin=$out/torch/bin
-    "${TORCH_PYTHON:-../target/tools/torch/bin/python}" -m venv --clear "$out/torch"
+    "${TORCH_PYTHON:-../target/tools/torch-2.13/bin/python}" -m venv --clear "$out/torch"
     # Unlike --system-site-packages, this also finds a torch that is in another venv.
-    "${TORCH_PYTHON:-../target/tools/torch/bin/python}" -c 'import site; print(*site.getsitepackages(), sep="\n")' \
+    "${TORCH_PYTHON:-../target/tools/torch-2.13/bin/python}" -c 'import site; print(*site.getsitepackages(), sep="\n")' \
         >"$("$bin/python" -c 'import site; print(site.getsitepackages()[0])')/torch.pth"
     pip_install --ignore-installed --no-deps "$out"/dist/*.whl
     pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pytest
@@ -162,7 +131,7 @@ cuda)
     cd tests
     for version in $cuda_torches; do
         echo "torch $version"
-        # The stand-in has no NCCL, and FSDP2 of torch 2.6 cannot train on the host.
+        # The stand-in has no NCCL.
         PYTHONPATH=$PWD/../examples/sharded "$out/cuda/$version/bin/python" -m pytest --quiet \
             device_tensors.py cuda_rules.py sharded_example.py \
             --deselect tests/sharded_example.py::test_workers_follow_fsdp2_until_a_rank_dies "$@"
@@ -182,7 +151,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, api, test, uvloop, free-threaded, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

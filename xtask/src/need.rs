@@ -98,9 +98,12 @@ pub(crate) const PIP: Need = debian("python3-pip", || works("python3 -m pip --ve
 pub(crate) const VENV: Need =
     debian("python3-venv", || works("python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'"));
 /// torch for CPUs with its headers, and without Intel's large BLAS.
-pub(crate) const TORCH: Need = conda("torch", "python=3.11 pytorch-cpu=2.10 'libblas=*=*openblas'", || {
-    tools().join("torch/bin/torchrun").exists()
+pub(crate) const TORCH: Need = conda("torch-2.13", "python=3.11 pytorch=2.13 'libblas=*=*openblas'", || {
+    tools().join("torch-2.13/bin/torchrun").exists()
 });
+/// The newest Python that the package supports. Debian's is the oldest.
+pub(crate) const NEWEST_PYTHON: Need =
+    conda("python-newest", "python=3.15", || tools().join("python-newest/bin/python3.15").exists());
 pub(crate) const FREE_THREADED_PYTHON: Need =
     conda("free-threaded", "python-freethreading=3.14", || tools().join("free-threaded/bin/python3.14t").exists());
 pub(crate) const REDIS: Need =

@@ -7,8 +7,8 @@ use super::{
 };
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, LIBCLANG,
-    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, PIP, PROMETHEUS, PROTOC, RCLONE, REDIS, ROOT, SHELLCHECK,
-    TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NEWEST_PYTHON, NFTABLES, NGINX, PIP, PROMETHEUS, PROTOC, RCLONE, REDIS, ROOT,
+    SHELLCHECK, TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const GROUPS: &[Group] = &[
@@ -289,15 +289,17 @@ const PRODUCTS: &[Step] = &[
     },
     Step {
         name: "python",
-        about: "the Python package: lints, types, and pytest with Rust peers, uvloop and a simulated GPU; the long form adds fuzzing and models",
-        needs: &[UCX, VENV, CURL, ETCD, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
+        about: "the Python package: lints, types, and pytest with Rust peers, the newest Python, uvloop and a simulated GPU; the long form adds fuzzing and models",
+        needs: &[UCX, VENV, NEWEST_PYTHON, CURL, ETCD, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",
+            "sh xtask/scripts/python.sh newest-build",
             "sh xtask/scripts/python.sh torch",
         ],
         lines: &[
             "sh xtask/scripts/python.sh test",
+            "sh xtask/scripts/python.sh newest",
             "sh xtask/scripts/python.sh uvloop",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
             "sh xtask/scripts/python.sh sharded",

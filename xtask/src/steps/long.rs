@@ -181,7 +181,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "python-cuda",
-        about: "Python's tests of devices with the oldest and the newest torch for CUDA, on a stand-in for NVIDIA's libraries",
+        about: "Python's tests of devices with the newest torch for CUDA, on a stand-in for NVIDIA's libraries",
         needs: &[UCX, VENV, CXX, VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "sh xtask/scripts/python.sh build",
