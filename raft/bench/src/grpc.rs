@@ -11,10 +11,10 @@ use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendError, VoteRequest, VoteResponse,
 };
 use openraft::testing::log_id;
-use openraft::type_config::alias::{EntryOf, SnapshotOf, VoteOf};
+use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotOf, VoteOf};
 use openraft::{BasicNode, EntryPayload, RaftNetworkFactory};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -116,6 +116,13 @@ fn join(batch: Batch) -> Result<AppendEntriesRequest<Types>, Status> {
     Ok(request)
 }
 
+/// An `AppendResult` in the form that serde can write.
+type Appended = Result<Option<LogIdOf<Types>>, StreamAppendError<Types>>;
+
+fn without_hint(result: AppendResult<Types>) -> Appended {
+    result.map_err(Into::into)
+}
+
 struct Service(Raft);
 
 fn reply(result: Result<impl Serialize, impl Error>) -> Result<Value, Status> {
@@ -128,7 +135,7 @@ impl Peer for Service {
 
     async fn append(&self, batches: Request<Streaming<Batch>>) -> Result<Response<Self::AppendStream>, Status> {
         let requests = batches.into_inner().scan((), |(), batch| ready(batch.and_then(join).ok()));
-        Ok(Response::new(self.0.stream_append(requests).map(reply).boxed()))
+        Ok(Response::new(self.0.stream_append(requests).map(|result| reply(result.map(without_hint))).boxed()))
     }
 
     async fn vote(&self, request: Request<Value>) -> Result<Response<Value>, Status> {
@@ -178,7 +185,7 @@ impl Stream for Batches {
     }
 }
 
-type Results<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
+type Results<'s> = BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>;
 
 impl RaftNetworkV2<Types> for Client {
     type SnapshotData = Bytes;
@@ -187,10 +194,10 @@ impl RaftNetworkV2<Types> for Client {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let results: Vec<_> = self.stream_append(stream::iter([request]), option).await?.collect().await;
         let last = results.into_iter().next_back();
-        last.unwrap_or_else(|| Err(unreachable(Status::internal("the stream has no result")))).map(Into::into)
+        last.unwrap_or_else(|| Err(unreachable(Status::internal("the stream has no result"))))
     }
 
     fn stream_append<'s, S>(&'s mut self, input: S, _: RPCOption) -> BoxFuture<'s, Result<Results<'s>, RPCError<Types>>>
@@ -209,7 +216,8 @@ impl RaftNetworkV2<Types> for Client {
             let values = self.0.append(batches).await.map_err(unreachable)?.into_inner();
             let results = values.map(move |value| {
                 window.add_permits(1);
-                value.and_then(|value| decode(&value.bytes)).map_err(unreachable)
+                let result = value.and_then(|value| decode::<Appended>(&value.bytes)).map_err(unreachable)?;
+                Ok(result.map_err(Into::into))
             });
             Ok(results.boxed())
         })

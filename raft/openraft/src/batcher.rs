@@ -1,13 +1,12 @@
 //! Group commit: the writes of many tasks reach openraft together.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, FuturesUnordered};
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
-use openraft::raft::{ClientWriteResponse, WriteResponse, WriteResult};
+use openraft::raft::{ClientWriteResponse, WriteOption, WriteResponse, WriteResult};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Raft, RaftTypeConfig};
@@ -32,7 +31,7 @@ type Writer<C> = oneshot::Sender<(Written<C>, Receipt)>;
 type Results<C> = Result<BoxStream<'static, Result<WriteResult<C>, Fatal<C>>>, Fatal<C>>;
 
 /// Comes with a result. A batch has ended when all its receipts are dropped, so its writers can write again before the next one starts.
-type Receipt = mpsc::Sender<Infallible>;
+type Receipt = mpsc::Sender<!>;
 
 /// Takes the place of `Raft::client_write` where many tasks write small entries.
 ///
@@ -49,7 +48,7 @@ impl<C: RaftTypeConfig> Batcher<C> {
         let (sender, queue) = mpsc::channel(CAPACITY);
         let start = move |data| {
             let raft = raft.clone();
-            async move { raft.client_write_many(data).await }
+            async move { raft.client_write_many(data, WriteOption::default()).await }
         };
         drop(C::spawn(run(queue, start)));
         Self(sender)

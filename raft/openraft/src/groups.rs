@@ -6,7 +6,7 @@ use std::marker::PhantomData;
 use std::sync::{Arc, RwLock};
 
 use futures_util::{StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse, VoteRequest};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
@@ -17,7 +17,7 @@ use ucrpc::{Bytes, CallContext, Service, Status, Streaming};
 use crate::codec::{Codec, Postcard};
 use crate::snapshot::{SnapshotData, stall_timeout, stalled};
 use crate::wire::raft_server::{self, RaftServer};
-use crate::wire::{self, Reply, Request, VERSION};
+use crate::wire::{self, Appended, Reply, Request, VERSION};
 
 /// The raft groups of a node. Add [`Groups::service`] to your server. Groups can come and go while it runs.
 ///
@@ -122,9 +122,10 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
     fn group(&self, request: &Request) -> Result<Arc<Group<C, M>>, Status> {
         let header = request.header.as_ref().ok_or_else(|| Status::invalid_argument("the request has no header"))?;
         if header.version != VERSION {
-            let text =
-                format!("the request has version {} of ucrpc-openraft's format, but this is {VERSION}", header.version);
-            return Err(Status::invalid_argument(text));
+            return Err(Status::invalid_argument(format!(
+                "the request has version {} of ucrpc-openraft's format, but this is {VERSION}; run the same release on all nodes",
+                header.version
+            )));
         }
         same("the codec", &header.codec, K::NAME.as_bytes())?;
         same("the cluster", &header.cluster, &self.cluster)?;
@@ -155,7 +156,8 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
 {
     async fn append(&self, cx: &mut CallContext, request: Request) -> Result<Reply, Status> {
         let group = self.group(&request)?;
-        Self::reply(group.raft.append_entries(wire::decode_append::<C, K>(&request, cx.take_attachment())?).await)
+        let batch = wire::decode_append::<C, K>(&request, cx.take_attachment())?;
+        Self::reply(group.raft.append_entries(batch).await.map(Appended::new))
     }
 
     async fn vote(&self, _cx: &mut CallContext, request: Request) -> Result<Reply, Status> {
@@ -182,7 +184,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
         // An append without entries makes openraft judge the vote, so that a deposed leader sends no data.
         let probe =
             AppendEntriesRequest { vote: vote.clone(), prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        if let AppendEntriesResponse::HigherVote(higher) = group.raft.append_entries(probe).await.map_err(stopped)? {
+        if let Err(AppendError::HigherVote(higher)) = group.raft.append_entries(probe).await.map_err(stopped)? {
             return Self::reply(Ok::<_, Status>(SnapshotResponse::<C>::new(higher)));
         }
         let busy = |_| Status::unavailable("the group is receiving another snapshot");

@@ -42,4 +42,5 @@ pub mod __private {
     pub use crate::groups::{Gate, insert_with_gate};
     pub use crate::leader::unordered_leader;
     pub use crate::redial::{Attempt, Redialing};
+    pub use crate::wire::VERSION;
 }

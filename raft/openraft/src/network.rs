@@ -13,8 +13,8 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
@@ -29,7 +29,7 @@ use crate::leader::Resend;
 use crate::pacing::piggyback_commits;
 use crate::redial::Redialing;
 use crate::snapshot::{SnapshotData, stall_timeout, stalled};
-use crate::wire::{self, Append, Appends, Header, RaftClient, Reply, Request};
+use crate::wire::{self, Append, Appended, Appends, Header, RaftClient, Reply, Request};
 
 /// Appends in flight to one follower. With two, the follower receives a batch while it syncs the one before.
 const WINDOW: usize = 2;
@@ -182,7 +182,7 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
         append: Result<Append<C>, Status>,
         is_first: bool,
         option: &RPCOption,
-    ) -> impl Future<Output = Result<StreamAppendResult<C>, RPCError<C>>> + Send + use<C, D, K> {
+    ) -> impl Future<Output = Result<AppendResult<C>, RPCError<C>>> + Send + use<C, D, K> {
         let sent = append.and_then(|Append { request, blobs, prev, last }| {
             let Channels { control, entries, .. } = self.channels()?;
             let attempt = if self.is_for_heartbeats { control } else { entries }.begin();
@@ -198,14 +198,14 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
         async move {
             let (call, attempt, prev, last) = sent.map_err(unreachable)?;
             let response = attempt.end(call.await);
-            let response = response.and_then(|reply| wire::decode::<K, AppendEntriesResponse<C>>(&reply.value));
+            let response = response.and_then(|reply| wire::decode::<K, Appended<C>>(&reply.value));
             let response = response.map_err(unreachable)?;
             // A call can overtake the one before it, for example while `auto://` changes its connection. openraft would take that
             // conflict for lost entries, and panic. If the conflict is real, the first call of the next stream meets it again.
-            if response.is_conflict() && (!is_first || prev.is_none()) {
+            if !is_first && matches!(response, Appended::Conflict { .. }) {
                 return Err(NetworkError::new(&Status::unavailable("entries arrived out of order")).into());
             }
-            Ok(response.into_stream_result(prev, last))
+            response.into_result(prev, last).map_err(unreachable)
         }
     }
 
@@ -249,21 +249,22 @@ impl<C: RaftTypeConfig, D: SnapshotData, K: Codec> RaftNetworkV2<C> for PeerNetw
         &mut self,
         batch: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let mut results = self.stream_append(stream::iter([batch]), option).await?;
-        while let Some(result) = results.try_next().await? {
-            if result.is_err() {
-                return Ok(result.into());
-            }
+        let mut last = Ok(None);
+        while last.is_ok()
+            && let Some(result) = results.try_next().await?
+        {
+            last = result;
         }
-        Ok(AppendEntriesResponse::Success)
+        Ok(last)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         batches: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {

@@ -1,11 +1,11 @@
 //! The messages between nodes, and how a batch of entries is split into calls.
 
 use openraft::entry::RaftEntry;
-use openraft::raft::AppendEntriesRequest;
-use openraft::type_config::alias::LogIdOf;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
+use openraft::type_config::alias::{LogIdOf, VoteOf};
 use openraft::{LogIdOptionExt, RaftTypeConfig};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use ucrpc::{Bytes, Status};
 
 use crate::blob::{self, Collecting};
@@ -17,14 +17,17 @@ mod generated {
 pub(crate) use generated::raft_client::RaftClient;
 pub(crate) use generated::{Header, Reply, Request, raft_server};
 
-/// Covers `raft.proto` and the serde form of openraft's messages.
-pub(crate) const VERSION: u32 = 1;
+/// The version of the messages between nodes. It covers `raft.proto` and the serde form of the values in them.
+pub const VERSION: u32 = 2;
 
 /// A call is full with this many bytes of entries. openraft only counts entries, and repeats a batch that is too large unchanged.
 const CALL_BYTES: usize = 4 << 20;
 
 /// The most entries in a call. A decoded entry takes more memory than its bytes on the wire.
 const CALL_ENTRIES: usize = 1 << 16;
+
+/// The most log ids in a hint about a conflict, which is as many as openraft gives.
+const HINT_IDS: usize = 8;
 
 /// The length before each entry.
 const LEN_BYTES: usize = size_of::<u32>();
@@ -56,6 +59,53 @@ pub(crate) struct Append<C: RaftTypeConfig> {
     pub(crate) blobs: Vec<Bytes>,
     pub(crate) prev: Option<LogIdOf<C>>,
     pub(crate) last: Option<LogIdOf<C>>,
+}
+
+/// The reply to a call of `Append`. openraft's own has no serde form.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) enum Appended<C: RaftTypeConfig> {
+    /// The follower has all entries of the call.
+    Accepted,
+    /// The follower lacks the entry before those of the call. The hint has samples of its log from the last entry backwards, which
+    /// spare the leader a search. It is an array, so that a peer cannot choose its length.
+    Conflict {
+        hint: Option<[Option<LogIdOf<C>>; HINT_IDS]>,
+    },
+    HigherVote(VoteOf<C>),
+}
+
+impl<C: RaftTypeConfig> Appended<C> {
+    pub(crate) fn new(result: AppendResult<C>) -> Self {
+        match result {
+            Ok(_) => Self::Accepted,
+            Err(AppendError::Conflict { log_id: _, hint }) => {
+                Self::Conflict { hint: hint.map(|mut hint| std::array::from_fn(|_| hint.log_ids.pop())) }
+            }
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// Converts the reply to a call whose entries come after `prev` and end with `last`.
+    pub(crate) fn into_result(
+        self,
+        prev: Option<LogIdOf<C>>,
+        last: Option<LogIdOf<C>>,
+    ) -> Result<AppendResult<C>, Status> {
+        match self {
+            Self::Accepted => Ok(Ok(last)),
+            Self::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote))),
+            Self::Conflict { hint } => {
+                let hint = hint.map(|ids| ConflictHint::new(ids.into_iter().rev().flatten().collect()));
+                // openraft panics at this index.
+                let overflows = hint.iter().flat_map(|hint| &hint.log_ids).any(|id| id.index == u64::MAX);
+                match prev {
+                    Some(log_id) if !overflows => Ok(Err(AppendError::Conflict { log_id, hint })),
+                    _ => Err(Status::invalid_argument("the follower reports a conflict that no log can have")),
+                }
+            }
+        }
+    }
 }
 
 /// The calls that carry a batch, in order. There is at least one.

@@ -19,7 +19,7 @@ pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = openraft::LogId<LeaderId<u64, u64>>;
 pub(crate) type Vote = openraft::Vote<LeaderId<u64, u64>>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
-pub(crate) type Payload = openraft::EntryPayload<Command, u64, Peer>;
+pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 
 /// The node that has a replica. raft's ids name replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -35,7 +35,10 @@ fn noise(len: usize) -> Bytes {
     bytes.into()
 }
 
-fn batch(first: u64, payloads: impl IntoIterator<Item = EntryPayload<Command, u64, openraft::BasicNode>>) -> Batch {
+fn batch(
+    first: u64,
+    payloads: impl IntoIterator<Item = EntryPayload<Command, openraft::Membership<u64, openraft::BasicNode>>>,
+) -> Batch {
     let id = |index| log_id::<Types>(3, 1, index);
     let entries =
         payloads.into_iter().zip(first..).map(|(payload, index)| EntryOf::<Types> { log_id: id(index), payload });
@@ -131,6 +134,34 @@ fn the_last_index_is_refused() {
     let mut last = batch(u64::MAX - 1, []);
     last.prev_log_id = Some(log_id::<Types>(3, 1, u64::MAX));
     assert!(read(&calls(last).remove(0).request, &[]).unwrap_err().message().contains("malformed head"));
+}
+
+/// Sends `result` as the reply to a call with the entries 6 to 9.
+fn replied(result: AppendResult<Types>, has_prev: bool) -> Result<AppendResult<Types>, Status> {
+    let reply: Appended<Types> = decode::<Postcard, _>(&encode::<Postcard>(&Appended::new(result))?)?;
+    reply.into_result(has_prev.then(|| log_id::<Types>(3, 1, 5)), Some(log_id::<Types>(3, 1, 9)))
+}
+
+fn conflict(hint: Option<impl IntoIterator<Item = u64>>) -> AppendResult<Types> {
+    let hint =
+        hint.map(|indexes| ConflictHint::new(indexes.into_iter().map(|index| log_id::<Types>(2, 1, index)).collect()));
+    Err(AppendError::Conflict { log_id: log_id::<Types>(3, 1, 5), hint })
+}
+
+#[test]
+fn a_reply_keeps_its_meaning() {
+    let accepted = Ok(Some(log_id::<Types>(3, 1, 9)));
+    let outvoted = Err(AppendError::HigherVote(Vote::new(4, 2)));
+    for result in [accepted, outvoted, conflict(None::<[u64; 0]>), conflict(Some([])), conflict(Some(0..8))] {
+        assert_eq!(replied(result.clone(), true).unwrap(), result);
+    }
+    assert_eq!(replied(conflict(Some(0..20)), true).unwrap(), conflict(Some(12..20)), "the end of the log must stay");
+}
+
+#[test]
+fn an_impossible_conflict_is_refused() {
+    assert!(replied(conflict(Some([1])), false).is_err());
+    assert!(replied(conflict(Some([1, u64::MAX])), true).is_err());
 }
 
 #[test]

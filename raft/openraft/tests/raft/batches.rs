@@ -64,6 +64,6 @@ async fn every_write_of_a_batch_learns_of_the_leader_or_of_the_end() {
     let (mut results, ()) = soon("the end", async { tokio::join!(without_quorum, stop) }).await;
     results.push(soon("a late write", leader.write(text("late"))).await);
     for written in results {
-        assert!(matches!(written, Err(RaftError::Fatal(Fatal::Stopped))), "{written:?}");
+        std::assert_matches!(written, Err(RaftError::Fatal(Fatal::Stopped)));
     }
 }

@@ -12,7 +12,9 @@ use tokio::sync::RwLock;
 use ucrpc::Bytes;
 use ucrpc_openraft::{Blob, Codec, Pieces, Postcard, SnapshotData};
 
-pub trait Kind: RaftTypeConfig<R = (), Entry: Clone, D: Clone + PartialEq> {
+pub trait Kind:
+    RaftTypeConfig<R = (), Entry: Clone, D: Clone + PartialEq, Membership: From<BTreeMap<Self::NodeId, Self::Node>>>
+{
     type Codec: Codec;
     type Data: SnapshotData<Receiver: Clone> + From<Bytes> + Into<Bytes>;
 

@@ -52,19 +52,27 @@ async fn every_method_refuses_another_cluster_group_node_or_codec() {
 #[tokio::test(flavor = "multi_thread")]
 async fn another_version_and_malformed_requests_are_refused() {
     let node = Node::<Plain>::start(1, TCP);
-    let _replica = node.join(0, calm()).await;
+    let replica = node.join(0, calm()).await;
     let client = proto::raft_client::RaftClient::connect(&node.address).await.unwrap();
     let good =
-        proto::Header { version: 1, codec: "postcard".into(), cluster: CLUSTER.into(), group: 0, target: "1".into() };
+        proto::Header { version: 2, codec: "postcard".into(), cluster: CLUSTER.into(), group: 0, target: "1".into() };
     for (header, text) in [
-        (Some(proto::Header { version: 2, ..good.clone() }), "has version 2 of ucrpc-openraft's format, but this is 1"),
+        (Some(proto::Header { version: 1, ..good.clone() }), "has version 1 of ucrpc-openraft's format, but this is 2"),
+        (Some(proto::Header { version: 3, ..good.clone() }), "run the same release on all nodes"),
         (Some(proto::Header { cluster: vec![b'\n'; 100_000].into(), ..good.clone() }), r#"the cluster "\n\n"#),
         (None, "the request has no header"),
-        (Some(good), "postcard cannot read a raft message"),
+        (Some(good.clone()), "postcard cannot read a raft message"),
     ] {
         let status = client.append(proto::Request { header, ..Default::default() }).await.unwrap_err();
         assert_eq!(status.code(), Status::invalid_argument("").code());
         assert!(status.message().len() < 300);
         assert_says(status, text);
+    }
+
+    let ballot = postcard::to_stdvec(&VoteRequest::<Plain>::new(Vote::new(7, 9), None)).unwrap();
+    for (version, has_voted) in [(1, false), (2, true)] {
+        let header = Some(proto::Header { version, ..good.clone() });
+        let reply = client.vote(proto::Request { header, value: ballot.clone().into(), ..Default::default() }).await;
+        assert_eq!((reply.is_ok(), replica.raft.is_initialized().await.unwrap()), (has_voted, has_voted));
     }
 }

@@ -81,7 +81,7 @@ impl Follower {
     /// Checks that the only transfer so far ends without a snapshot, and that the next one is installed.
     async fn recovers(&self) {
         until("the transfer ends", || self.transfers() != [Transfer::Running]).await;
-        assert!(matches!(self.transfers()[..], [Transfer::Failed(_) | Transfer::Dropped]), "{:?}", self.transfers());
+        std::assert_matches!(self.transfers()[..], [Transfer::Failed(_) | Transfer::Dropped]);
         assert_eq!(self.1.machine.commands(), []);
         self.send(1, valid()).await.unwrap();
         assert_eq!(self.1.machine.commands(), commands());
@@ -101,7 +101,7 @@ async fn a_follower_behind_the_purged_log_gets_a_snapshot_and_then_entries() {
     nodes[2].insert(0, &group.replicas[2]);
     group.agree().await;
     let transfers = group.replicas[2].receiver.transfers();
-    assert!(matches!(&transfers[..], [Transfer::Whole(pieces)] if pieces.len() == 4), "{transfers:?}");
+    std::assert_matches!(&transfers[..], [Transfer::Whole(pieces)] if pieces.len() == 4);
     group.write(Command::Text("after the snapshot".into())).await;
     group.agree().await;
 }
@@ -150,7 +150,7 @@ async fn a_cancelled_transfer_never_looks_like_a_whole_snapshot() {
         follower.has_begun().await;
         cancel.send(ReplicationClosed::new("deposed")).unwrap();
     });
-    assert!(matches!(sent, Err(StreamingError::Closed(_))));
+    std::assert_matches!(sent, Err(StreamingError::Closed(_)));
     follower.recovers().await;
 }
 

@@ -80,6 +80,7 @@ fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Op
     }
     let summary = summary(survey, &volumes, troubles.len());
     let mut remarks = troubles;
+    remarks.extend(mixed_versions(survey));
     remarks.extend(failing_disks(survey));
     remarks.extend(survey.volumes().iter().filter_map(wait));
     for (found, health) in survey.volumes().iter().zip(&volumes) {
@@ -141,7 +142,7 @@ fn has_quorum(found: &Found<'_>) -> bool {
     !voters.is_empty() && voters.iter().all(has_majority)
 }
 
-/// Why a node could not stand in for another. A node of 89063b0 reports nothing of this.
+/// Why a node could not stand in for another.
 fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
     let cuts = info
         .unreachable
@@ -150,6 +151,20 @@ fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
         .map(|peer| format!("{address} cannot reach {peer}"));
     let is_full = info.room == Some(0) && !info.replicas.is_empty();
     cuts.chain(is_full.then(|| format!("{address} has no room for new data"))).collect()
+}
+
+/// Names the nodes that the others refuse, because they have another version of the messages between nodes.
+fn mixed_versions(survey: &Survey) -> Option<String> {
+    let nodes = survey.nodes();
+    let newest = nodes.iter().map(|(_, info)| info.raft_version).max()?;
+    let older: Vec<_> =
+        nodes.iter().filter(|(_, info)| info.raft_version < newest).map(|(address, _)| *address).collect();
+    (!older.is_empty()).then(|| {
+        format!(
+            "the nodes run releases of ucblk that refuse each other; restart {} with the release of the others",
+            older.join(" and ")
+        )
+    })
 }
 
 fn failing_disks(survey: &Survey) -> Vec<String> {
@@ -193,7 +208,7 @@ fn best_log(found: &Found<'_>) -> Vec<String> {
     best.into_iter().chain(others).collect()
 }
 
-/// The addresses of the failed replicas that their nodes will not open again. An earlier release does not set `awaits_disk`.
+/// The addresses of the failed replicas that their nodes will not open again.
 fn stopped_for_good<'a>(found: &Found<'a>) -> impl Iterator<Item = &'a str> {
     let stays = |info: &ReplicaInfo| info.role() == Role::Failed && !info.awaits_disk && !info.has_run_out_of_room();
     found.replicas.iter().filter(move |(.., info)| stays(info)).map(|(address, ..)| *address)
@@ -277,5 +292,21 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
         Health::Well
     } else {
         Health::Degraded
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_with_the_older_messages_are_named() {
+        let remark = |versions: [u32; 3]| {
+            let node =
+                |(raft_version, node)| (format!("n{node}"), Ok(NodeInfo { node, raft_version, ..NodeInfo::default() }));
+            mixed_versions(&Survey(versions.into_iter().zip(1..).map(node).collect()))
+        };
+        assert_eq!(remark([2, 2, 2]), None);
+        assert!(remark([0, 2, 0]).unwrap().contains("refuse each other; restart n1 and n3 with"));
     }
 }

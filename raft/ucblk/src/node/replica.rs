@@ -30,6 +30,7 @@ use tokio::sync::Semaphore;
 use ucrpc::Status;
 use ucrpc_openraft::{redirect_read, redirect_write};
 
+pub(super) use self::elections::Abstention;
 use super::host::Host;
 use super::recovery::{Recovery, Stage};
 use super::retention;

@@ -16,8 +16,8 @@ use super::host::Host;
 use super::peers::Peers;
 use super::probe::Probe;
 use super::queue::QueuedNetwork;
-use super::replica::Replica;
 use super::replica::upkeep::Upkeep;
+use super::replica::{Abstention, Replica};
 use super::settings::{Settings, parse_name};
 use super::space::Space;
 use crate::access::Access;
@@ -268,7 +268,7 @@ impl Replicas {
 
     /// Prepares a stop.
     pub(super) async fn hand_over(&self) {
-        self.running().iter().for_each(|replica| replica.raft.runtime_config().elect(false));
+        self.running().iter().for_each(|replica| replica.abstain(Abstention::Stopping, true));
         join_all(self.running().iter().map(|replica| replica.hand_over())).await;
     }
 

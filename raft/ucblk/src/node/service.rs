@@ -58,6 +58,7 @@ impl node_server::Node for Service {
             room: Some(self.replicas.directory.room().bytes),
             overwrite_room: self.replicas.directory.room().for_overwrites,
             disk_failure: self.replicas.host.probe.failure().unwrap_or_default(),
+            raft_version: ucrpc_openraft::__private::VERSION,
             unreachable: self.replicas.host.peers.unreachable(),
         })
     }

@@ -1,10 +1,13 @@
-//! Notices that elections keep failing.
+//! Decides whether a replica starts elections, and notices that they keep failing.
 //!
 //! A term begins only after a quorum has answered a pre-vote, which needs no disk. So if terms pass without a leader, the votes take too
 //! long to sync: openraft waits for each for one election timeout.
 
+use std::collections::BTreeSet;
+
 use openraft::RaftMetrics;
 
+use super::Replica;
 use crate::types::{LogId, Types};
 
 /// The timeout doubles after so many reviews that have each found a new term. A split vote does not repeat that often.
@@ -18,6 +21,31 @@ pub(super) struct Elections {
     term: u64,
     applied: Option<LogId>,
     failures: u32,
+    abstentions: BTreeSet<Abstention>,
+}
+
+/// A reason for which a replica starts no election. It still votes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) enum Abstention {
+    /// The volume is idle, so its leader sends no heartbeats.
+    Resting,
+    /// The replica's disk has stalled.
+    Stalled,
+    /// The node is about to stop.
+    Stopping,
+}
+
+impl Replica {
+    /// Notes whether `reason` holds. openraft has one switch for elections, which is on only while no reason holds.
+    pub(in crate::node) fn abstain(&self, reason: Abstention, holds: bool) {
+        let reasons = &mut self.elections.lock().unwrap().abstentions;
+        if holds {
+            reasons.insert(reason);
+        } else {
+            reasons.remove(&reason);
+        }
+        self.raft.runtime_config().elect(reasons.is_empty());
+    }
 }
 
 impl Elections {

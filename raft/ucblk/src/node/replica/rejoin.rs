@@ -13,7 +13,7 @@ use crate::types::{LogId, Types, Vote};
 /// A vote for this id only begins a term, because openraft lets a vote for any higher one replace it.
 const NOBODY: u64 = 0;
 
-/// The last entry of the most recent log, if all replicas tell theirs.
+/// The last entry of the most recent log, unless a replica names no entry.
 fn most_recent(reports: &[ReplicaInfo]) -> Option<LogId> {
     let ends: Option<Vec<_>> = reports.iter().map(|info| info.last_entry.map(LogId::from)).collect();
     ends?.into_iter().max()
@@ -63,8 +63,11 @@ impl Replica {
         let term = reports.iter().map(|info| info.term).fold(metrics.current_term, u64::max).saturating_add(1);
 
         // As in a hand-over, the lease of the last leader does not count.
-        let request =
-            VoteRequest { vote: Vote::new(term, NOBODY), last_log_id: self.log.last(), leadership_transfer: true };
+        let request = VoteRequest {
+            vote: Vote::new(term, NOBODY),
+            last_log_id: self.log.last(),
+            leadership_transfer_from: Some(metrics.vote),
+        };
         if self.raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
             self.recovery.advance(Stage::CatchingUp { term, needed: most_recent(&reports) });
         }

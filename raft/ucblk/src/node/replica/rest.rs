@@ -14,7 +14,7 @@ use openraft::{LogIndexOptionExt, RaftMetrics, ServerState};
 use tokio::time::{sleep, timeout};
 use ucrpc::Status;
 
-use super::Replica;
+use super::{Abstention, Replica};
 use crate::proto::{ReplicaInfo, Role};
 use crate::types::{Peer, Types};
 
@@ -50,6 +50,7 @@ impl Replica {
             state.has_rested |= is_resting;
             state.unheard = None;
             self.raft.runtime_config().tick(!is_resting);
+            self.abstain(Abstention::Resting, is_resting);
         }
     }
 

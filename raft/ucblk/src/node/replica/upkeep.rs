@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use openraft::{LogIdOptionExt, RaftMetrics};
 
-use super::Replica;
+use super::{Abstention, Replica};
 use crate::node::retention::{self, SHORT_LOG};
 use crate::types::{Peer, Types};
 
@@ -76,7 +76,7 @@ impl Upkeep {
         let (is_stalled, name) = (replica.is_stalled(), replica.name());
         if is_stalled != self.was_stalled {
             self.was_stalled = is_stalled;
-            replica.raft.runtime_config().elect(!is_stalled);
+            replica.abstain(Abstention::Stalled, is_stalled);
             match is_stalled {
                 true => tracing::warn!("the disk has stalled, so this node leaves {name} to the others if it can"),
                 false => tracing::info!("the disk works again for {name}"),
