@@ -7,7 +7,7 @@ root=$PWD
 share=$(mktemp -d)
 trap 'rm -rf "$share"' EXIT
 program=$(cd raft && cargo test --no-run --message-format=json-render-diagnostics |
-    sed -n 's|.*"executable":"\([^"]*/deps/cluster-[^"]*\)".*|\1|p')
+    sed -n 's|.*"executable":"\([^"]*/cluster-[^"/]*\)".*|\1|p')
 [ -x "$program" ]
 truncate -s 256M "$share/disk"
 PATH=$PATH:/usr/sbin mkfs.ext4 -q "$share/disk"

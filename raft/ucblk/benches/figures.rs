@@ -1,7 +1,7 @@
 //! Measures the figures of `docs/raft.md` and of `README.md` here, with three nodes and default settings on this host.
 //!
-//! `cargo bench -p ucblk --bench figures [PART...]`. [`PARTS`] has the parts, and `fio` stands for all that begin with it. Those need
-//! `xtask/scripts/raft-released.sh --release` first. The nodes' files go below `TMPDIR`, and take up to 12 GiB.
+//! `cargo bench -p ucblk --bench figures [PART...]`. [`PARTS`] has the parts, and `fio` stands for all that begin with it.
+//! The nodes' files go below `TMPDIR`, and take up to 12 GiB.
 
 #[allow(dead_code)]
 #[path = "../tests/cluster/bed.rs"]
@@ -22,8 +22,6 @@ const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp")
 
 const PARTS: [&str; 9] =
     ["fio-auto", "fio-tcp", "fio-ucx", "fio-qemu", "convert", "cost", "pause", "transfer", "groups"];
-
-const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/d623b8df-optimized/ucblk");
 
 const URI: &str = "'nbd+unix:///v?socket=v.sock'";
 
@@ -109,46 +107,34 @@ async fn terms(bed: &Bed) -> u64 {
     bed.cluster().survey().await.volumes().iter().map(|found| found.best().unwrap().term).sum()
 }
 
-/// Today's ucblk and that of the release, over one transport.
-async fn both_builds(scheme: &str, size: &str) -> [Contender; 2] {
-    let (name, _) = TRANSPORTS.into_iter().find(|(_, known)| *known == scheme).unwrap();
-    let mut old = Bed::new(scheme, "");
-    old.released.extend(old.members);
-    old.release = OPTIMIZED_RELEASE;
-    old.tool = OPTIMIZED_RELEASE;
-    [
-        Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), size).await,
-        Contender::ucblk(format!("d623b8df over {name}"), old, size).await,
-    ]
-}
-
 async fn fio(server: &str) {
     const SIZE: &str = "128M";
     let contenders = match server {
-        "qemu" => [Contender::qemu("writethrough", SIZE).await, Contender::qemu("writeback", SIZE).await],
-        scheme => both_builds(scheme, SIZE).await,
+        "qemu" => vec![Contender::qemu("writethrough", SIZE).await, Contender::qemu("writeback", SIZE).await],
+        scheme => {
+            let (name, _) = TRANSPORTS.into_iter().find(|(_, known)| *known == scheme).unwrap();
+            vec![Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), SIZE).await]
+        }
     };
     for Contender { bed, .. } in &contenders {
         bed.sh(&format!("{FIO} --uri={URI} --rw=write --bs=1M; sync")).await;
     }
 
-    println!(
-        "| requests per second (us of CPU time) | {} | {} |\n|---|---:|---:|",
-        contenders[0].name, contenders[1].name
-    );
+    let names: Vec<_> = contenders.iter().map(|contender| contender.name.as_str()).collect();
+    println!("| requests per second (us of CPU time) | {} |\n|---|{}", names.join(" | "), "---:|".repeat(names.len()));
     for load @ (direction, kibibytes, depth) in LOADS {
-        let mut results = [Vec::new(), Vec::new()];
+        let mut results = vec![Vec::new(); contenders.len()];
         for _ in 0..ROUNDS {
             for (contender, results) in contenders.iter().zip(&mut results) {
                 results.push(contender.measure(load).await);
             }
         }
 
-        let cells = results.map(|rounds| {
+        let cells = results.iter().map(|rounds| {
             let [rate, cpu] = [0, 1].map(|at| median(rounds.iter().map(|round| round[at]).collect()));
             format!("{rate:.0} ({cpu:.0})")
         });
-        println!("| {direction}s of {kibibytes} KiB, {depth} in flight | {} |", cells.join(" | "));
+        println!("| {direction}s of {kibibytes} KiB, {depth} in flight | {} |", cells.collect::<Vec<_>>().join(" | "));
     }
 }
 

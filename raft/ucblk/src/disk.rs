@@ -253,10 +253,6 @@ impl Disk for OpenVolume {
 
     async fn map(&self, offset: u64, len: u32, most: u32) -> io::Result<Vec<Extent>> {
         let answer = self.fetch(ReadRequest { offset, map_len: len, extents: most, ..ReadRequest::default() }).await?;
-        if answer.is_empty() {
-            // The leader is a node of 89063b0.
-            return Ok(vec![Extent { len, is_hole: false }]);
-        }
         let lengths = answer.as_chunks().0.iter().map(|len| u32::from_le_bytes(*len));
         let extents = lengths.zip([true, false].into_iter().cycle()).map(|(len, is_hole)| Extent { len, is_hole });
         Ok(extents.filter(|extent| extent.len > 0).collect())

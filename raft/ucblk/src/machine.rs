@@ -19,8 +19,7 @@ pub(crate) const MAX_CHECKSUM: u64 = 32 << 20;
 
 const MAX_OWNER: usize = 200;
 
-/// How the owner begins while `create` fills a volume. It is a part of the stored format. A field of its own in `Open` would not pass
-/// through the nodes of earlier releases, and their unfinished volumes have only this.
+/// How the owner begins while `create` fills a volume. It is a part of the stored format, in which nothing else marks an unfinished volume.
 pub(crate) const FILLER: &str = "an unfinished `create`";
 
 impl Ownership {

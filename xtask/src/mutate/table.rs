@@ -342,16 +342,16 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "ignored-hash",
-        file: "raft/ucblk/src/command/verify.rs",
-        from: "|(a, b)| a != b",
-        to: "|_| false",
+        file: "raft/ucblk/src/store/image.rs",
+        from: "hash(block).to_le_bytes()]",
+        to: "u64::from(crc32c::crc32c(block)).to_le_bytes()]",
         test: ucblk!("rot/a_stale_superblock_is_noticed"),
     },
     Mutation {
         name: "hidden-damage",
-        file: "raft/ucblk/src/store/volume/intake.rs",
-        from: "takes_damage: true",
-        to: "takes_damage: false",
+        file: "raft/ucblk/src/store/delta.rs",
+        from: "Patch { runs, damaged }",
+        to: "Patch { runs, damaged: Vec::new() }",
         test: ucblk!("rot/a_lost_checksum_brings_no_old_block_back"),
     },
     Mutation {

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use ucrpc::Code;
 
 use super::text::{say, size};
 use super::verify::compare;
@@ -129,7 +128,7 @@ async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Resul
 /// Lets the node of `--from` take those of its blocks for intact that a transfer has put in doubt, if they match their hash elsewhere.
 async fn vouch(cluster: &Cluster, found: &Found<'_>, from: Option<&str>) -> Result<()> {
     let Some(source) = from else { return Ok(()) };
-    // An earlier release does not know this call. A node that cannot be a source fails later, when it is asked to lead.
+    // A node that cannot be a source fails later, when it is asked to lead.
     let _ = cluster.node(source)?.vouch(VolumeId { volume: found.volume.id }).await;
     Ok(())
 }
@@ -154,11 +153,8 @@ async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from:
             found.replica(*survivors[0]).context("a replica has gone")?.0
         }
     };
-    let leads = |(address, _, info): &(&str, u64, &ReplicaInfo)| *address == source && info.role() == Role::Leader;
-    match cluster.node(source)?.lead(VolumeId { volume: found.volume.id }).await {
-        Err(status) if status.code() == Code::ENOMETHOD && found.replicas.iter().any(leads) => Ok(()),
-        led => led.map(drop).with_context(|| format!("{source} cannot become the leader, whose image is copied")),
-    }
+    let led = cluster.node(source)?.lead(VolumeId { volume: found.volume.id }).await;
+    led.map(drop).with_context(|| format!("{source} cannot become the leader, whose image is copied"))
 }
 
 async fn move_replica(

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -11,8 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 use ucrpc::{Code, Streaming};
 
 use super::text::{say, size};
@@ -37,7 +35,7 @@ pub(super) trait Target {
     async fn clear(&self) -> io::Result<()>;
 }
 
-/// Fails if the volume is unfinished, which the nodes of 768573b6 do not check themselves.
+/// Fails if the volume is unfinished, before the caller has made a file or a clone for it.
 pub(super) async fn check_source(cluster: &Cluster, found: &Found<'_>) -> Result<()> {
     let info = cluster.leader(found)?.inspect(VolumeId { volume: found.volume.id }).timeout(PATIENCE).await;
     let ownership = info.context("the volume has no leader")?.into_message().ownership.unwrap_or_default();
@@ -80,7 +78,6 @@ pub(super) async fn copy(cluster: &Cluster, found: &Found<'_>, target: &impl Tar
                 sources.push_back((address, info, true));
                 continue;
             }
-            Err(status) if status.code() == Code::ENOMETHOD => anyhow::anyhow!("it needs an upgrade"),
             Err(status) => status.into(),
         };
         say(format!("{address} cannot send the snapshot: {failure:#}"));
@@ -115,9 +112,9 @@ impl Draft {
     /// A command locks its draft. So one without a lock is from a command that was killed, and is replaced.
     fn create(path: &Path, size: u64) -> Result<Self> {
         let lock = |file: &File| {
-            let locked = flock(file, FlockOperation::NonBlockingLockExclusive);
+            let locked = file.try_lock();
             let has_name = file.metadata()?.nlink() > 0;
-            ensure!(locked != Err(Errno::WOULDBLOCK) && has_name, "another snapshot is writing it");
+            ensure!(!matches!(locked, Err(TryLockError::WouldBlock)) && has_name, "another snapshot is writing it");
             Ok(locked.is_ok())
         };
 

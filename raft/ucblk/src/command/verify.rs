@@ -30,8 +30,6 @@ pub(super) struct Comparison {
     skipped: usize,
     /// The replicas with damaged blocks that were not repaired.
     pub(super) damaged: BTreeSet<u64>,
-    /// A node of an earlier release has given only CRCs.
-    is_weak: bool,
     /// The pairs of replicas that differ somewhere, in both orders.
     pub(super) differing: BTreeSet<(u64, u64)>,
 }
@@ -40,12 +38,7 @@ pub(super) struct Comparison {
 pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    let Comparison { compared, skipped, damaged, is_weak, differing } = compare(cluster, &found, say).await?;
-    if is_weak {
-        say(
-            "a node of an earlier release was compared by CRCs, which miss some differences; verify again after its upgrade",
-        );
-    }
+    let Comparison { compared, skipped, damaged, differing } = compare(cluster, &found, say).await?;
 
     let agrees = |id: u64| compared.iter().any(|other| *other != id && !differing.contains(&(id, *other)));
     let is_witness = |id: &u64| !agrees(*id) || found.replica(*id).is_none_or(|(_, info)| !info.is_copy);
@@ -82,7 +75,6 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
     let mut offset = 0;
     let mut repeats = 0;
     let mut damaged = BTreeSet::new();
-    let mut is_weak = false;
     let mut named = BTreeSet::new(); // The nodes whose damage in the current range has been reported.
     while offset < found.volume.size {
         ensure!(replicas.len() > 1, "fewer than two replicas of {} can be compared", found.volume.name);
@@ -121,7 +113,6 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
         }
         repeats = 0;
         named.clear();
-        is_weak |= sums.iter().any(|(_, sum)| sum.hash.is_none());
         let pairs = differing_pairs(&sums);
         if !pairs.is_empty() {
             differing.extend(pairs);
@@ -130,38 +121,24 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
         offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
     }
     let compared = replicas.iter().map(|(.., info)| info.replica).collect();
-    Ok(Comparison { compared, skipped, damaged, is_weak, differing })
+    Ok(Comparison { compared, skipped, damaged, differing })
 }
 
 fn damage(sum: &ChecksumReply, offset: u64, len: u64) -> String {
     let range = format!("a damaged block in bytes {offset} to {}", offset + len - 1);
-    if sum.damaged_blocks.is_empty() {
-        return range;
-    }
-
     let offsets: Vec<_> = sum.damaged_blocks.iter().map(u64::to_string).collect();
     format!("{range}: 4 KiB at byte {}", offsets.join(", "))
 }
 
-fn differ(a: &ChecksumReply, b: &ChecksumReply) -> bool {
-    a.crc32c != b.crc32c || a.hash.zip(b.hash).is_some_and(|(a, b)| a != b)
-}
-
-/// Shows the CRCs, which all releases have, and the hashes too if those tell more.
 fn show(sums: &[((&str, u64), ChecksumReply)]) -> String {
-    let needs_hash = sums.iter().any(|(_, a)| sums.iter().any(|(_, b)| a.crc32c == b.crc32c && differ(a, b)));
-    let show = |((address, _), sum): &((&str, u64), ChecksumReply)| match sum.hash {
-        Some(hash) if needs_hash => format!("{:08x}/{hash:016x} at {address}", sum.crc32c),
-        _ => format!("{:08x} at {address}", sum.crc32c),
-    };
-    sums.iter().map(show).collect::<Vec<_>>().join(", ")
+    sums.iter().map(|((address, _), sum)| format!("{:016x} at {address}", sum.hash)).collect::<Vec<_>>().join(", ")
 }
 
 /// The pairs of replicas whose checksums differ, each in both orders.
 fn differing_pairs(sums: &[((&str, u64), ChecksumReply)]) -> Vec<(u64, u64)> {
     let mut pairs = Vec::new();
     for ((_, replica), sum) in sums {
-        let others = sums.iter().filter(|(_, other)| differ(sum, other));
+        let others = sums.iter().filter(|(_, other)| other.hash != sum.hash);
         pairs.extend(others.map(|((_, other), _)| (*replica, *other)));
     }
     pairs

@@ -45,7 +45,6 @@ pub async fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
     let before = found.volume.size;
     ensure!(bytes >= before, "{name} has {} ({before} bytes), and a volume cannot shrink", size(before));
     if bytes > before {
-        // A leader of 89063b0 refuses the change, and says that it needs an upgrade.
         let change = Some(Change { kind: Some(Kind::Resize(Resize { size: bytes })) });
         let proposed = cluster.leader(&found)?.propose(Proposal { volume: found.volume.id, change }).timeout(PATIENCE);
         if let Err(status) = proposed.await {

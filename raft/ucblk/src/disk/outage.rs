@@ -44,7 +44,8 @@ impl OpenVolume {
 
     async fn attend_to_waits(&self, cluster: &Cluster) {
         let mut was_waiting = false;
-        for round in 0.. {
+        let mut round = 0;
+        loop {
             sleep(SURVEY_PERIOD).await;
             let is_waiting = self.wait_seconds() > 0;
             match (was_waiting, is_waiting) {
@@ -55,6 +56,7 @@ impl OpenVolume {
             }
             was_waiting = is_waiting;
             self.survey(cluster, round).await;
+            round += 1;
         }
     }
 

@@ -1,6 +1,6 @@
 //! NBD's messages, without I/O. All numbers are big-endian.
 //!
-//! The fuzz crate includes this file, so it uses only `std` and must build with Rust 1.85.
+//! The fuzz crate includes this file, so it uses only `std`.
 
 use std::io;
 

@@ -13,8 +13,8 @@ use openraft::RaftNetworkFactory;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use ucrpc::{Code, Status};
@@ -74,8 +74,8 @@ impl Link {
     async fn base(&self) -> Result<Option<Base>, Status> {
         let (node, volume) = (self.peers.client(&self.address)?, self.volume);
         let ask = move |offset, pieces| node.get_hashes(HashRequest { volume, offset, pieces }).timeout(HASH_TIMEOUT);
-        let HashReply { revision, takes_damage, .. } = match ask(0, 0).await {
-            Err(status) if [Code::ENOMETHOD, Code::EIO].contains(&status.code()) => return Ok(None),
+        let HashReply { revision, .. } = match ask(0, 0).await {
+            Err(status) if status.code() == Code::EIO => return Ok(None),
             reply => reply?.into_message(),
         };
 
@@ -88,7 +88,7 @@ impl Link {
             let reply = ask(offset, MAX_HASHED).into_future();
             reply.map(|reply| reply.map(|reply| reply.into_message()).map_err(std::io::Error::other)).boxed()
         };
-        Ok(Some(Base { revision, applied, lacks_room: lacking > 0, takes_damage, ask: Arc::new(ask) }))
+        Ok(Some(Base { revision, applied, lacks_room: lacking > 0, ask: Arc::new(ask) }))
     }
 }
 
@@ -174,7 +174,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         batch: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Reply<AppendEntriesResponse<Types>> {
+    ) -> Reply<AppendResult<Types>> {
         self.network.append_entries(batch, option).await
     }
 
@@ -182,7 +182,7 @@ impl RaftNetworkV2<Types> for Link {
         &'s mut self,
         batches: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<StreamAppendResult<Types>>>>>
+    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<AppendResult<Types>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {

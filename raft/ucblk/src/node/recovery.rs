@@ -18,7 +18,7 @@ pub(super) enum Stage {
     CatchingUp {
         /// The term that it has moved to.
         term: u64,
-        /// What a candidate's log must reach. It is `None` if a voter does not tell, and then no candidate gets a vote.
+        /// What a candidate's log must reach. It is `None` if a voter names no entry, and then no candidate gets a vote.
         needed: Option<LogId>,
     },
     Whole,

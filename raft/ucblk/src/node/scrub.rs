@@ -100,7 +100,7 @@ async fn sum_image(replicas: &Replicas, replica: &Replica, pace: &Pace) -> io::R
         let offset = replica.volume.next_used(image.clone(), image.hashed()).await?;
         pace.wait(PIECE as usize).await;
         if image.piece(offset).end > image.summed() && replica.repair(&image, offset).await? != Repair::Done {
-            let why = "no other replica confirms it; if all nodes are upgraded and this lasts, run `ucblk verify`";
+            let why = "no other replica confirms it; if this lasts, run `ucblk verify`";
             return Err(io::Error::other(format!("at byte {offset}, {why}")));
         }
         replica.volume.convert(image.clone(), offset).await?;

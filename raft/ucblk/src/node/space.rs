@@ -109,9 +109,7 @@ impl Space {
         self.peers.replica(&peer.address, *replica).filter(|info| info.role() != Role::Failed)?;
         let node = self.peers.node(&peer.address)?;
         let logs = node.replicas.iter().map(|info| releasable(info.log_bytes)).fold(0, u64::saturating_add);
-        // A node of 89063b0 does not report its room.
-        let room = node.room.unwrap_or(u64::MAX);
-        Some(Disk { room: if is_overwrite { room.max(node.overwrite_room) } else { room }, logs })
+        Some(Disk { room: if is_overwrite { node.overwrite_room } else { node.room() }, logs })
     }
 
     /// `others` returns the volume's other voters, and `is_overwrite` tells if the write's blocks are allocated. Both are

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::changes::Missed;
 use super::file::blocking;
-use super::image::{Image, Mismatch, PIECE};
+use super::image::{Image, PIECE};
 use super::sparse::BLOCK;
 use crate::proto::{HashReply, Patch, Run};
 use crate::types::damaged;
@@ -33,8 +33,6 @@ pub(crate) struct Base {
     pub(crate) applied: u64,
     /// The last transfer has filled its disk. So a first pass, which costs a comparison of its own, sends only the holes.
     pub(crate) lacks_room: bool,
-    /// See `HashReply::takes_damage`.
-    pub(crate) takes_damage: bool,
     /// Asks for the hashes from an offset on.
     pub(crate) ask: Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<HashReply>> + Send + Sync>,
 }
@@ -175,11 +173,7 @@ impl Differ {
             let image = self.image.clone();
             let piece = offset..self.offset.min(self.size);
             let theirs = self.theirs.remove(&offset).unwrap_or_default();
-            let patch = blocking(move || difference(&image, piece, &theirs)).await?;
-            return match patch.damaged.first() {
-                Some(block) if !self.base.takes_damage => Err(io::Error::other(Mismatch(*block))),
-                _ => Ok(Some(patch)),
-            };
+            return blocking(move || difference(&image, piece, &theirs)).await.map(Some);
         }
         let image = self.image.clone();
         blocking(move || image.check_holes()).await.map(|()| None)

@@ -1,11 +1,9 @@
 //! A node's directory: its lock, its identity and the folders of its replicas.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-
-use rustix::fs::{FlockOperation, flock};
 
 use super::file::{FORMAT, at, check_format, list, replace, sync_directory};
 use super::room::Room;
@@ -14,9 +12,9 @@ use crate::types::{damaged, unique};
 /// Keeps other processes of ucblk out of a directory until the result is closed.
 pub(super) fn lock(path: &Path) -> io::Result<File> {
     let lock = File::open(path).map_err(at(path))?;
-    flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-        rustix::io::Errno::WOULDBLOCK => at(path)(io::Error::other("another ucblk is using this directory")),
-        error => at(path)(error.into()),
+    lock.try_lock().map_err(|error| match error {
+        TryLockError::WouldBlock => at(path)(io::Error::other("another ucblk is using this directory")),
+        TryLockError::Error(error) => at(path)(error),
     })?;
     Ok(lock)
 }

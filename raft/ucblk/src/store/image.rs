@@ -528,11 +528,10 @@ impl Image {
             reply.damaged_blocks.truncate(MAX_NAMED);
 
             for (at, block) in (start..).step_by(BLOCK).zip(data.chunks(BLOCK)).filter(|(_, block)| !is_zero(block)) {
-                reply.crc32c = crc32c::crc32c_append(crc32c::crc32c_append(reply.crc32c, &at.to_le_bytes()), block);
                 hashes.extend([at.to_le_bytes(), hash(block).to_le_bytes()]);
             }
         }
-        reply.hash = Some(hash(hashes.as_flattened()));
+        reply.hash = hash(hashes.as_flattened());
         reply.next_data = self.next_data(range.end..self.size())?;
         Ok(reply)
     }

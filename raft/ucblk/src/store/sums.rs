@@ -8,9 +8,9 @@
 //! | the upper 32 bits set | The block is damaged, and its right hash is unknown. See [`Sum::Void`]. |
 //! | any other | The block's XXH3, clamped to this range. |
 //!
-//! The release 768573b6 has `sums.N` instead, with a CRC32C without the inversions in 4 little-endian bytes. That is the same for all
+//! A directory of version 0.1.1 has `sums.N` instead, with a CRC32C without the inversions in 4 little-endian bytes. That is the same for all
 //! blocks that end in their own CRC32C, as ext4's superblock does. It counts only for blocks without a hash. Each change goes to both
-//! files until `state` no longer names `sums.N`, so either release can take over after a crash at any moment.
+//! files until `state` no longer names `sums.N`, so the migration survives a crash at any moment.
 
 mod unsynced;
 
@@ -44,7 +44,7 @@ pub(crate) enum Sum {
     Void(u32),
     /// As `Void`, but without a number.
     Unreadable,
-    /// The block is from the release 89063b0, which keeps no checksums.
+    /// The block is from a directory that was written without checksums.
     Missing,
 }
 

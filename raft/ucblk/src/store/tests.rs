@@ -268,7 +268,7 @@ async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log()
     apply(&mut receiver, &entries[40..]).await;
     assert!(content(&receiver).await == content(&sender).await);
     assert_eq!(receiver.live().machine, sender.live().machine);
-    let checksum = |volume: &Volume| volume.live().image.checksum(512..7 << 20).unwrap().crc32c;
+    let checksum = |volume: &Volume| volume.live().image.checksum(512..7 << 20).unwrap().hash;
     assert_eq!(checksum(&receiver), checksum(&sender));
     let images =
         || list(folder.path()).unwrap().into_iter().filter(|name| name.starts_with("data.")).collect::<Vec<_>>();
@@ -544,7 +544,7 @@ async fn a_volume_that_will_be_filled_is_no_source_even_before_it_is_opened() {
     let mut volume = reopen(folder.path());
     let generation = volume.live().image.generation();
 
-    // This is what 768573b6 has stored.
+    // Directories of version 0.1.1 have this entry.
     let open = Open { from: 0, epoch: 1, owner: "an unfinished `create` in process 7 on host".to_owned() };
     for (index, kind) in [(0, Kind::Open(open)), (1, Kind::Close(proto::Close { epoch: 1 }))] {
         assert!(volume.freeze(generation, identity().size).await.is_err());

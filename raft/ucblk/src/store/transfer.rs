@@ -1,8 +1,7 @@
 //! How a snapshot of raft travels to another replica.
 //!
 //! The first piece has the form of the file `state`. If it names a revision, the others are patches for the receiver's own image.
-//! Otherwise they are a whole image, which the receiver writes next to its own: one of the two is a node of 89063b0, or the receiver's
-//! file is unusable.
+//! Otherwise they are a whole image, which the receiver writes next to its own, because that is unusable.
 //!
 //! To compare their images, both nodes read at up to four times `--transfer-rate`. After an interruption they compare again, so nothing
 //! that has arrived is sent twice. If the receiver has run out of room, the next attempt sends the holes first. A node receives one
@@ -119,7 +118,7 @@ fn size_of(first: &State) -> io::Result<u64> {
 }
 
 async fn receive_whole(home: &Arc<Home>, folder: File, first: &State, pieces: Pieces) -> io::Result<Arc<Image>> {
-    check_room(home, &folder, first.image_bytes.unwrap_or(0))?;
+    check_room(home, &folder, first.image_bytes())?;
     let (here, size) = (home.clone(), size_of(first)?);
     let image = Arc::new(blocking(move || here.new_image(size)).await?);
     receive(home, &image, pieces, (home.clone(), folder, image.clone()), |(home, folder, image), piece| {
@@ -133,7 +132,7 @@ async fn receive_whole(home: &Arc<Home>, folder: File, first: &State, pieces: Pi
 async fn receive_patches(volume: &Volume, folder: File, first: &State, pieces: Pieces) -> io::Result<Arc<Image>> {
     let home = volume.home();
     let own = volume.live().image.clone();
-    check_room(home, &folder, first.image_bytes.unwrap_or(0).saturating_sub(own.allocated()))?;
+    check_room(home, &folder, first.image_bytes().saturating_sub(own.allocated()))?;
     let entries = Machine::from(first.machine.clone().unwrap_or_default()).meta.last_log_id.next_index();
     let (here, revision, size) = (volume.clone(), first.revision(), size_of(first)?);
     let Some(intake) = blocking(move || here.begin_intake(revision, entries, size)).await? else {
@@ -181,9 +180,8 @@ impl SnapshotData for Snapshot {
         if first.volume != Some(home.identity(size_of(&first)?)) {
             return Err(damaged("the snapshot is of another volume"));
         }
-        // A node of 89063b0 does not say how much it sends, and would repeat a refused transfer without a pause.
-        let turn = first.image_bytes.map(|_| home.shared.intake.try_lock());
-        let _turn = turn.transpose().map_err(|_| io::Error::other("the node is receiving another image"))?;
+        let _turn =
+            home.shared.intake.try_lock().map_err(|_| io::Error::other("the node is receiving another image"))?;
         let path = home.folder.path().to_owned();
         let folder = blocking(move || File::open(path)).await?;
         let image = match first.revision {

@@ -1,6 +1,6 @@
 //! Nodes in processes of their own, on loopback addresses that no other test has.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -19,9 +19,6 @@ use ucblk::proto::volume_client::VolumeClient;
 use ucblk::proto::{ReplicaInfo, Role, VolumeId};
 
 pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
-
-/// The `ucblk` of the release 89063b0, which `xtask/scripts/raft-released.sh` builds.
-pub const RELEASED: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0/ucblk");
 
 pub const BLOCK: u64 = 4096;
 
@@ -72,12 +69,6 @@ pub struct Bed {
     pub options: Vec<String>,
     /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
     pub can_cut: bool,
-    /// The nodes that start as [`Self::release`].
-    pub released: BTreeSet<usize>,
-    /// The program of the release. Default: [`RELEASED`].
-    pub release: &'static str,
-    /// The program for commands and exports.
-    pub tool: &'static str,
     /// What clients present. It must be in the file `client.token`, too.
     pub token: Option<&'static str>,
     pub root: PathBuf,
@@ -101,9 +92,6 @@ impl Bed {
             members: [0, 1, 2],
             options: options.split_whitespace().map(str::to_owned).collect(),
             can_cut: false,
-            released: BTreeSet::new(),
-            release: RELEASED,
-            tool: UCBLK,
             token: None,
             root: root.to_owned(),
             prefix: format!("{scheme}://127.{}.{}.{}:740", fastrand::u8(1..), fastrand::u8(..), fastrand::u8(1..255)),
@@ -148,7 +136,7 @@ impl Bed {
         flip(&self.image(node), offset, bit);
     }
 
-    /// Flips a bit and makes its block's checksum match, as a release without checksums would have copied it.
+    /// Flips a bit and makes its block's checksum match, so that only `verify` can notice it.
     pub fn forge(&self, node: usize, offset: u64) {
         self.flip(node, offset, 0);
         self.rehash(node, offset);
@@ -205,8 +193,7 @@ impl Bed {
     }
 
     pub fn serve(&self, node: usize) -> Command {
-        let today = if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() };
-        let mut command = Command::new(if self.released.contains(&node) { self.release.into() } else { today });
+        let mut command = Command::new(if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() });
         command.args(["serve", "--listen", &self.address(node), "--node-token-file", "node.token", "--with-parent"]);
         command.arg("--dir").arg(self.dir(node)).args(&self.options).current_dir(&self.root);
         command.env("UCBLK_TEST_NODE", self.address(node));
@@ -261,7 +248,7 @@ impl Bed {
     }
 
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(self.tool);
+        let mut command = Command::new(UCBLK);
         command.args(line.split_whitespace()).current_dir(&self.root);
         command.env("UCBLK_NODES", self.cluster().addresses.join(","));
         command.envs(self.token.map(|_| ("UCBLK_TOKEN_FILE", "client.token")));

@@ -30,7 +30,7 @@ pub async fn volumes_are_created_listed_and_deleted() {
     assert_eq!(racing.iter().filter(|(is_ok, _)| *is_ok).count(), 1, "{racing:?}");
     bed.refuses("create v 1G", "already").await;
     bed.refuses("create ../w 1G", "a name has").await;
-    bed.refuses("create w 1GB", "powers of 1024").await;
+    bed.refuses("create w 1,5G", "powers of 1024").await;
     bed.refuses("create w 1000", "multiple of 512").await;
     bed.refuses(&format!("create w 1G --nodes {0},{0},{1}", bed.address(0), bed.address(1)), "the same node").await;
     bed.becomes_well().await;

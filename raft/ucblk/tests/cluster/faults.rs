@@ -1,6 +1,6 @@
 //! A Linux guest in QEMU has ext4 on a volume and verifies its data with fio, while the cluster meets one fault after the other.
 //!
-//! `cargo xtask test raft-faults` runs it. It needs root, the release and what `xtask/scripts/rdma-vm.sh` needs.
+//! `cargo xtask test raft-faults` runs it. It needs root and what `xtask/scripts/rdma-vm.sh` needs.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -152,30 +152,24 @@ async fn inflict(
     }
 }
 
-/// The upgrade comes first, because the release does not survive the other faults.
 pub async fn run() {
     let seed = std::env::var("UCBLK_SEED").map_or_else(|_| fastrand::u64(..), |seed| seed.parse().unwrap());
     println!("UCBLK_SEED={seed}");
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut bed = Bed::new("auto", "--election-timeout 500 --checkpoint 4M");
     let _mounts = on_own_disks(&bed, "truncate -s 1G $d.fs; mkfs.ext4 -q $d.fs; mount -o loop $d.fs $d").await;
-    bed.released.extend(bed.members);
     bed = bed.with_volume(&SIZE.to_string()).await;
     let mut export = Some(bed.export().await);
     let mut guest = Guest::start(&bed).await;
     guest.finishes_a_round(&bed).await;
 
-    println!("a rolling upgrade");
+    println!("a rolling restart");
     let mut nodes = bed.members;
     rng.shuffle(&mut nodes);
     for node in nodes {
         assert!(bed.nodes.remove(&node).unwrap().terminate().await);
-        bed.released.remove(&node);
         bed.start(&[node]).await;
         bed.becomes_well().await;
-    }
-    for node in nodes {
-        eventually("it has checksums", async || (bed.replica(node).await.unsummed == 0).then_some(())).await;
     }
 
     use Fault::*;

@@ -15,12 +15,12 @@ mod history;
 mod idle;
 mod losses;
 mod pools;
-mod released;
 mod resize;
 mod rot;
 mod rules;
 mod sick;
 mod snapshots;
+mod stored;
 mod syncs;
 mod tears;
 mod tools;
@@ -30,7 +30,6 @@ mod troubles;
 use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
-use testkit::releases;
 
 fn block_on(case: impl Future<Output = ()>) {
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(case);
@@ -43,40 +42,6 @@ macro_rules! cases {
             Ok(())
         })),*]
     };
-}
-
-/// The cases that run the `ucblk` of this release.
-fn with_release(release: &'static str) -> Vec<Trial> {
-    let mut short = cases![released::todays_export_and_commands_use_its_nodes(release)];
-    let mut long = cases![
-        released::a_rolling_upgrade_keeps_the_data(release, "tcp"),
-        released::a_rolling_upgrade_keeps_the_data(release, "ucx"),
-        tears::a_torn_replica_recovers_among_older_nodes(release),
-    ];
-    let upgrade = cases![released::a_rolling_upgrade_keeps_the_data(release, "auto")];
-    let as_client = cases![released::its_export_and_commands_use_todays_nodes(release)];
-
-    if releases::chosen().last() == Some(release) {
-        short.extend(upgrade);
-        long.extend(as_client);
-    } else {
-        short.extend(as_client);
-        long.extend(upgrade);
-    }
-    match release {
-        "89063b0" => short.extend(cases![
-            resize::no_node_of_the_release_gets_a_resize,
-            rot::first_checksums_need_another_replicas_word,
-        ]),
-        "768573b6" => long.extend(cases![rot::hashes_replace_crcs_among_older_nodes]),
-        "d623b8df" => short.extend(cases![pools::logs_recover_from_a_failed_sync_of_the_release(release)]),
-        _ => {}
-    }
-
-    if std::env::var_os("UCRPC_LONG").is_some() {
-        short.extend(long);
-    }
-    short
 }
 
 fn main() -> ExitCode {
@@ -112,10 +77,12 @@ fn main() -> ExitCode {
         commands::many_volumes_share_three_connections(16),
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
-        files::the_released_directory_opens_whole,
-        files::the_directory_with_checksums_opens_whole("768573b6", "127.38.0.2"),
-        files::the_directory_with_checksums_opens_whole("ca6cbf57", "127.38.0.3"),
-        files::the_directory_with_checksums_opens_whole("b3e077ae", "127.38.0.4"),
+        stored::the_directory_without_checksums_opens_whole,
+        stored::first_checksums_need_another_replicas_word,
+        stored::the_directory_with_checksums_opens_whole("768573b6", "127.38.0.2"),
+        stored::the_directory_with_checksums_opens_whole("ca6cbf57", "127.38.0.3"),
+        stored::the_directory_with_checksums_opens_whole("b3e077ae", "127.38.0.4"),
+        stored::the_directory_with_checksums_opens_whole("580110ea", "127.38.0.5"),
         files::salvage_gets_the_data_out_of_the_last_node,
         files::a_restart_repeats_no_verify,
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
@@ -178,7 +145,6 @@ fn main() -> ExitCode {
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
     ];
-    with_tools.extend(releases::chosen().filter(|it| releases::is_at_least(it, "89063b0")).flat_map(with_release));
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),

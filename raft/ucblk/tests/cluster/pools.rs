@@ -177,23 +177,12 @@ pub async fn a_volume_goes_on_after_a_failed_sync_while_a_node_is_down(checkpoin
     }
 }
 
-/// Each node is killed when it begins to cut its log back.
+/// All pools are full, and each node is killed when it begins to cut its log back. So the logs of two nodes keep records that are not on
+/// their disks. Linux evicts the pages of one of them.
 pub async fn logs_recover_if_their_nodes_die_at_a_failed_sync() {
-    logs_recover_from_uncut_ends(Bed::new("tcp", "")).await;
-}
-
-/// Nodes up to d623b8df do not cut their logs back. It needs that release.
-pub async fn logs_recover_from_a_failed_sync_of_the_release(release: &str) {
-    let mut bed = crate::released::bed(release, "tcp", &[0, 1, 2]);
-    bed.tool = crate::bed::UCBLK;
-    logs_recover_from_uncut_ends(bed).await;
-}
-
-/// All pools are full, and the logs of two nodes keep records that are not on their disks. Linux evicts the pages of one of them.
-async fn logs_recover_from_uncut_ends(mut bed: Bed) {
     // ext4 reserves blocks up to the next power of two, and those stay in the pool. The second write must reach beyond them.
     const ANSWERED: u64 = 768 << 10;
-    bed.options = vec!["--election-timeout=500".to_owned()];
+    let mut bed = Bed::new("tcp", "--election-timeout=500");
     let _mounts = on_thin_disks(&bed, &[0, 1, 2]).await;
     bed = bed.with_volume("2M").await;
     let disk = bed.open().await.with_time_limit(Some(OUTAGE_LIMIT));
@@ -203,11 +192,9 @@ async fn logs_recover_from_uncut_ends(mut bed: Bed) {
     let mut straces = Vec::new();
     for node in bed.members {
         fill(&bed, node).await;
-        if bed.released.is_empty() {
-            let log = bed.log_files(node).remove(0).display().to_string();
-            let options = format!("-P {log} -e trace=ftruncate -e inject=ftruncate:error=EIO:signal=KILL");
-            straces.push(crate::syncs::strace(&bed, node, &options).await);
-        }
+        let log = bed.log_files(node).remove(0).display().to_string();
+        let options = format!("-P {log} -e trace=ftruncate -e inject=ftruncate:error=EIO:signal=KILL");
+        straces.push(crate::syncs::strace(&bed, node, &options).await);
     }
     let outage = async {
         let failed = eventually("two syncs fail", async || {
@@ -220,7 +207,6 @@ async fn logs_recover_from_uncut_ends(mut bed: Bed) {
         .await;
 
         bed.nodes.clear();
-        bed.released.clear();
         evict(&bed, failed[0]).await;
         for node in bed.members {
             extend(&bed, node).await;

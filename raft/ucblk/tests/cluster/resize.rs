@@ -34,7 +34,7 @@ pub async fn the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_cras
     bed.sh("cp -a --sparse=always node2 before").await;
     bed.start(&[2]).await;
     bed.becomes_well().await;
-    assert!(resize_until(&bed, "8M", "v has 8 MiB").await);
+    assert!(resize_until(&bed, "8M", "v has 8.0 MiB").await);
     let disk = bed.open().await;
     disk.write(7 * MIB, filled(3, MIB / 2)).await.unwrap();
     bed.assert_equal_images().await;
@@ -67,22 +67,4 @@ pub async fn a_size_that_one_file_system_cannot_hold_stops_no_replica() {
     assert!(bed.direct(bed.leader().await).propose(Proposal { volume, change }).await.is_err());
     bed.becomes_well().await;
     assert_eq!(bed.open().await.size(), MIB);
-}
-
-/// Needs the release.
-pub async fn no_node_of_the_release_gets_a_resize() {
-    let mut bed = Bed::new("tcp", "");
-    bed.released.extend([0, 1, 2, 3]);
-    let mut bed = bed.with_volume("1M").await;
-    for node in bed.members {
-        assert!(!resize_until(&bed, "2M", "upgrade").await);
-        bed.kill(node);
-        bed.released.remove(&node);
-        bed.start(&[node]).await;
-        bed.becomes_well().await;
-    }
-    assert!(resize_until(&bed, "2M", "v has 2 MiB").await);
-    bed.start(&[3]).await;
-    bed.refuses(&format!("replace {} {}", bed.address(0), bed.address(3)), "needs an upgrade").await;
-    bed.assert_equal_images().await;
 }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 
-use crate::bed::{BLOCK, Bed, RELEASED, UCBLK, eventually, filled, flip, read, write};
+use crate::bed::{BLOCK, Bed, eventually, filled, flip, read, write};
 use crate::commands::PATIENT;
 
 const MIB: u64 = 1 << 20;
@@ -119,51 +119,6 @@ pub async fn the_scrub_and_a_transfer_find_what_nobody_reads() {
     bed.flip(follower, 200, 0);
     bed.start(&[follower]).await;
     images_become_equal(&bed).await;
-}
-
-/// Needs the release. One of its replicas is damaged before the upgrade, which its first checksums must not confirm.
-pub async fn first_checksums_need_another_replicas_word() {
-    let mut bed = Bed::new("tcp", "--checkpoint 1M");
-    bed.released.extend([0, 1, 2]);
-    bed.tool = RELEASED;
-    let mut bed = bed.with_volume("10G").await;
-    bed.tool = UCBLK;
-    let disk = bed.open().await;
-    write(&disk, 0, 1).await.unwrap();
-    bed.purge_logs(&disk, 5 << 30).await;
-    bed.nodes.clear();
-    bed.flip(0, 100, 0);
-    bed.released.clear();
-    bed.start_all().await;
-    let is_summed = async |bed: &Bed, node| {
-        eventually("it has checksums", async || bed.log(node).contains("has hashes now").then_some(())).await
-    };
-    is_summed(&bed, 1).await;
-    is_summed(&bed, 2).await;
-    eventually("the log says why", async || bed.log(0).contains("no other replica confirms").then_some(())).await;
-    assert_eq!(bed.replica(0).await.unsummed, 10 << 30);
-    bed.refuses("verify v", "differ").await;
-    bed.flip(0, 100, 0);
-    is_summed(&bed, 0).await;
-
-    // The release writes without checksums, with and without a checkpoint that would mark them as outdated.
-    for (value, has_checkpoint) in [(2, false), (3, true)] {
-        bed.kill(0);
-        bed.released.insert(0);
-        bed.start(&[0]).await;
-        disk.write(8, filled(value, 8)).await.unwrap();
-        for _ in 0..if has_checkpoint { 3 } else { 0 } {
-            disk.write(6 << 30, filled(value, MIB)).await.unwrap();
-        }
-        bed.becomes_well().await;
-        bed.kill(0);
-        bed.released.clear();
-        bed.start(&[0]).await;
-        eventually("it has checksums", async || (bed.replica(0).await.unsummed == 0).then_some(())).await;
-        bed.becomes_well().await;
-        eventually("`verify` passes", async || crate::bed::output(bed.command("verify v")).await.0.then_some(())).await;
-    }
-    assert!(!bed.log(0).contains("damaged"), "{}", bed.log(0));
 }
 
 /// Like ext4's superblock, the block ends in its own CRC32C, so all its versions have the same CRC32C.
@@ -299,42 +254,4 @@ pub async fn a_lost_checksum_brings_no_old_block_back() {
     bed.start(&[witness]).await;
     assert_eq!(read(&disk, 0).await.unwrap(), 8);
     images_become_equal(&bed).await;
-}
-
-/// Needs the release 768573b6. A node goes back to it during the migration and after it, and repairs blocks from its nodes.
-pub async fn hashes_replace_crcs_among_older_nodes() {
-    let mut bed = crate::released::bed("768573b6", "tcp", &[0, 1, 2]);
-    bed.options.extend(["--election-timeout=1000", "--transfer-rate=4M"].map(str::to_owned));
-    bed.tool = UCBLK;
-    let mut bed = bed.with_volume("4M").await;
-    let disk = bed.open().await;
-    fill(&disk, 4).await;
-    bed.purge_logs(&disk, 3 * MIB).await;
-
-    for (round, unhashed) in [(1, 3 * MIB), (2, 0)] {
-        bed.kill(0);
-        if round == 1 {
-            bed.flip(0, BLOCK, 0);
-        }
-        bed.released.remove(&0);
-        bed.start(&[0]).await;
-        eventually("the migration advances", async || (bed.replica(0).await.unhashed <= unhashed).then_some(())).await;
-        disk.write(2 * MIB + 8, filled(round, MIB)).await.unwrap();
-        images_become_equal(&bed).await;
-        // A repair writes the data first. After a kill before its checksums, each release would repair the block again.
-        eventually("the repair is complete", async || bed.log(0).contains("damaged blocks").then_some(())).await;
-
-        bed.kill(0);
-        bed.released.insert(0);
-        bed.start(&[0]).await;
-        disk.write(8, filled(round + 7, 8)).await.unwrap();
-        bed.assert_equal_images().await;
-    }
-
-    bed.kill(0);
-    bed.released.remove(&0);
-    bed.start(&[0]).await;
-    bed.assert_equal_images().await;
-    assert!(bed.run("verify v").await.contains("compared by CRCs"));
-    assert_eq!(bed.log(0).matches("damaged blocks").count(), 1, "{}", bed.log(0));
 }

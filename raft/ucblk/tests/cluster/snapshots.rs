@@ -96,7 +96,7 @@ pub async fn a_snapshot_under_writes_is_a_state_that_the_volume_had() {
             succeeds(process).await;
             let file = match line.strip_prefix("snapshot v ") {
                 Some(file) => file,
-                None => bed.run("snapshot w clone").await.contains("8 MiB").then_some("clone").unwrap(),
+                None => bed.run("snapshot w clone").await.contains("8.0 MiB").then_some("clone").unwrap(),
             };
             let moment = moment_of(&std::fs::read(bed.root.join(file)).unwrap(), least, answered.load(SeqCst) + 1);
             assert!(loses_source || moment <= most, "{line}: {moment} changes instead of {least} to {most}");

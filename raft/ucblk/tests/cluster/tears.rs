@@ -108,15 +108,3 @@ pub async fn status_and_salvage_name_a_torn_log_that_is_the_most_recent() {
     bed.refuses(&format!("salvage node{torn} v torn"), &format!("its log ends at {end}\n")).await;
     assert_eq!(["stale", "torn"].map(|name| std::fs::read(bed.root.join(name)).unwrap()[0]), [1, 2]);
 }
-
-/// Needs the release. Nodes up to 768573b6 do not tell where their logs end.
-pub async fn a_torn_replica_recovers_among_older_nodes(release: &str) {
-    let mut bed = crate::released::bed(release, "tcp", &[1, 2]);
-    bed.tool = crate::bed::UCBLK;
-    let (mut bed, _disk) = with_one_write(bed).await;
-    bed.kill(0);
-    tear(&bed, 0);
-    bed.start(&[0]).await;
-    eventually("it has caught up", async || bed.log(0).contains("after its log was torn").then_some(())).await;
-    bed.assert_equal_images().await;
-}

@@ -92,8 +92,7 @@ impl Replica {
         let request = PieceRequest { volume: self.identity().id, offset, applied };
         let ask = |voter| self.fetch(voter, request, is_blind);
         let answers = join_all(self.other_voters().into_iter().map(ask)).await;
-        let is_one_silent =
-            answers.iter().any(|answer| answer.as_ref().is_err_and(|status| status.code() != Code::ENOMETHOD));
+        let is_one_silent = answers.iter().any(Result::is_err);
         let bad: Vec<_> =
             answers.iter().map(|answer| answer.as_ref().map_or(Vec::new(), |copy| copy.bad.clone())).collect();
 

@@ -1,7 +1,7 @@
-//! What a leader asks before it proposes a resize. Once in the log, that would stop every replica that cannot read or apply it.
+//! What a leader asks before it proposes a resize. Once in the log, that would stop every replica that cannot apply it.
 
 use futures_util::future::try_join_all;
-use ucrpc::{Code, Status};
+use ucrpc::Status;
 
 use super::Replica;
 use crate::machine::check_volume_size;
@@ -20,10 +20,9 @@ impl Replica {
 
     pub(super) async fn check_node(&self, address: &String, size: u64) -> Result<(), Status> {
         let checked = self.host.peers.client(address)?.check_size(Identity { size, ..self.identity() }).await;
-        checked.map(drop).map_err(|status| match status.code() {
-            Code::ENOMETHOD => Status::invalid_argument(format!("{address} needs an upgrade for a resized volume")),
-            _ => Status::invalid_argument(format!("{address} does not confirm the size: {status}")),
-        })
+        checked
+            .map(drop)
+            .map_err(|status| Status::invalid_argument(format!("{address} does not confirm the size: {status}")))
     }
 
     pub(super) async fn check_resize(&self, size: u64) -> Result<(), Status> {

@@ -111,7 +111,7 @@ fn a_block_in_doubt_is_confirmed_only_by_the_hash_of_all_damaged_copies() {
     assert_eq!(image.read(0..4096).unwrap(), [2; 4096]);
 }
 
-/// Gives a replica the files that 768573b6 would have for this content.
+/// Gives a replica the files that version 0.1.1 would have for this content.
 fn store_with_crcs(folder: &Path, content: &[u8]) {
     let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
     std::fs::write(folder.join("sums.0"), crcs).unwrap();

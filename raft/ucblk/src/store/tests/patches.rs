@@ -39,7 +39,7 @@ async fn base(receiver: &Volume) -> Base {
         let receiver = receiver.clone();
         async move { receiver.hashes(HashRequest { volume: 1, offset, pieces: 3 }).await }.boxed()
     };
-    Base { revision, applied, lacks_room: false, takes_damage: true, ask: Arc::new(ask) }
+    Base { revision, applied, lacks_room: false, ask: Arc::new(ask) }
 }
 
 async fn cut_off(checkpoint: &Checkpoint, receiver: &Volume, pieces: usize) {
@@ -177,15 +177,13 @@ async fn salvage_reports_a_mixture_until_the_replica_has_the_writes_from_during_
 }
 
 #[tokio::test]
-async fn a_transfer_passes_damage_on_unless_the_receiver_would_ignore_that() {
+async fn a_transfer_passes_damage_on() {
     let entries = [open_entry(), write(id(1, 1), 0, vec![1; 8192]), write(id(1, 2), 0, vec![2; 8192])];
     let (folder, mut sender) = with_entries(&entries).await;
     let (_b, receiver) = with_entries(&entries[..2]).await;
     let sent = checkpoint(&mut sender).await;
     poke(&folder.path().join("data.0"), 0, b"rot");
 
-    let ignorant = Base { takes_damage: false, ..base(&receiver).await };
-    assert!(Snapshot::from_pieces(&receiver, patches_for(&sent, ignorant)).await.is_err());
     let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
     assert_eq!(received.image.inspect(4095..4097).unwrap(), (vec![1, 2], vec![0]));
     assert_eq!(receiver.live().reached(), 3, "a repair would take the old block from a replica that lags");

@@ -48,7 +48,7 @@ impl Volume {
             image.check_holes().map(|()| (image, revision))
         })
         .await?;
-        let mut reply = HashReply { revision, pieces: Vec::new(), end: request.offset, takes_damage: true };
+        let mut reply = HashReply { revision, pieces: Vec::new(), end: request.offset };
         for _ in 0..request.pieces.min(MAX_HASHED) {
             let (image, from) = (image.clone(), reply.end);
             let next = move || {
