@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
 use tokio::sync::watch;
+use ucrpc::raw::client::Call;
 use ucrpc::{Address, Backoff, Channel, Code, Status};
 use ucrpc_openraft::__private::{Redialing, unordered_leader};
 use ucrpc_openraft::Leader;
@@ -14,7 +15,7 @@ use ucrpc_openraft::Leader;
 use crate::access::Access;
 use crate::proto::node_client::NodeClient;
 use crate::proto::volume_client::VolumeClient;
-use crate::proto::{Empty, Identity, Members, NodeInfo, ReplicaInfo, Role, VolumeId};
+use crate::proto::{Empty, Identity, MemberChange, Members, NodeInfo, Outcome, Proposal, ReplicaInfo, Role, VolumeId};
 
 /// The timeout of a call that must reach a leader.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -145,6 +146,20 @@ impl Cluster {
         // Writes have numbers, so a late copy of one has no effect.
         let leader = unordered_leader(addresses, move |address| access.dial(address))?;
         Ok(VolumeClient::new(leader.with_probe(probe)))
+    }
+}
+
+impl VolumeClient<Leader> {
+    /// Proposes a change, and repeats it at each new leader. A late copy undoes nothing: a write has a number, opening and closing name
+    /// the epoch that they end, a resize never shrinks, and a checksum only reads.
+    pub fn submit(&self, proposal: Proposal) -> Call<Leader, Proposal, Outcome> {
+        self.propose(proposal).repeatable(true).timeout(PATIENCE)
+    }
+
+    /// Changes the voters, and repeats that at each new leader. A late copy changes no voter. At worst it removes the learner of a
+    /// later `replace`, which then fails and can be repeated.
+    pub(crate) fn change_voters(&self, change: MemberChange) -> Call<Leader, MemberChange, Empty> {
+        self.promote(change).repeatable(true).timeout(PATIENCE)
     }
 }
 

@@ -113,7 +113,7 @@ impl OpenVolume {
         let owner =
             format!("{role} {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
         let open = this.proposal(Kind::Open(Open { from: last.epoch, epoch: this.epoch, owner }));
-        let opened = this.leader.propose(open).timeout(PATIENCE).await;
+        let opened = this.leader.submit(open).await;
         ensure!(!opened.with_context(cannot)?.is_fenced, "another client has just opened {name}");
         Ok(this)
     }
@@ -126,8 +126,7 @@ impl OpenVolume {
     /// Lets the next client open the volume. Writes that are still under way then have no effect.
     pub async fn close(&self) -> Result<()> {
         let timeout = if self.check().is_err() { CLOSE_AFTER_FAILURE } else { PATIENCE };
-        let closed =
-            self.leader.propose(self.proposal(Kind::Close(Close { epoch: self.epoch }))).timeout(timeout).await;
+        let closed = self.leader.submit(self.proposal(Kind::Close(Close { epoch: self.epoch }))).timeout(timeout).await;
         let closed = closed.with_context(|| {
             format!("cannot close {}, so if it still exists, its next owner needs --take-over", self.volume.name)
         })?;
@@ -173,7 +172,7 @@ impl OpenVolume {
     }
 
     async fn send(&self, write: Write, data: Bytes) -> Result<Response<Outcome>, Status> {
-        let call = || self.leader.propose(self.proposal(Kind::Write(write))).attachment(data.clone());
+        let call = || self.leader.submit(self.proposal(Kind::Write(write))).attachment(data.clone());
         self.until_answered(|timeout| call().timeout(timeout).into_future()).await
     }
 

@@ -120,7 +120,7 @@ async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Resul
         member: members.members.iter().find(stays).cloned(),
         instead_of: learner.replica,
     };
-    cluster.leader(found)?.promote(change).timeout(PATIENCE).await.context("cannot remove the learner")?;
+    cluster.leader(found)?.change_voters(change).await.context("cannot remove the learner")?;
     say(format!("{}: the unfinished move to {} is cancelled", found.volume.name, learner.address));
     Ok(())
 }
@@ -153,7 +153,7 @@ async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from:
             found.replica(*survivors[0]).context("a replica has gone")?.0
         }
     };
-    let led = cluster.node(source)?.lead(VolumeId { volume: found.volume.id }).await;
+    let led = cluster.node(source)?.lead(VolumeId { volume: found.volume.id }).repeatable(true).await;
     led.map(drop).with_context(|| format!("{source} cannot become the leader, whose image is copied"))
 }
 
@@ -196,7 +196,7 @@ async fn move_replica(
         let goal = leader.inspect(VolumeId { volume }).timeout(PATIENCE).await?.applied;
         catch_up(cluster, name, &member, goal).await?;
     }
-    leader.promote(change).timeout(PATIENCE).await.context("cannot change the voters")?;
+    leader.change_voters(change).await.context("cannot change the voters")?;
     say(if address == old.address {
         format!("{name}: {address} has a new replica")
     } else {

@@ -60,7 +60,7 @@ pub(super) async fn copy(cluster: &Cluster, found: &Found<'_>, target: &impl Tar
         // from before a restart, as long as its generation is the one that it has reported.
         let change = Some(Change { kind: Some(Kind::Checksum(Checksum::default())) });
         let Identity { id: volume, size, .. } = found.volume;
-        let proposed = cluster.leader(found)?.propose(Proposal { volume, change }).timeout(PATIENCE).await;
+        let proposed = cluster.leader(found)?.submit(Proposal { volume, change }).await;
         let index = proposed.context("the volume has no leader")?.index;
         let request = SnapshotRequest { volume, index, generation: info.generation, size };
         let source = cluster.dial(address)?;

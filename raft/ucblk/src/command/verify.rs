@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 
 use super::text::{say, size};
-use crate::cluster::{Cluster, Found, PATIENCE};
+use crate::cluster::{Cluster, Found};
 use crate::machine::MAX_CHECKSUM;
 use crate::proto::change::Kind;
 use crate::proto::{Change, Checksum, ChecksumReply, ChecksumRequest, Proposal};
@@ -80,7 +80,7 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
         ensure!(replicas.len() > 1, "fewer than two replicas of {} can be compared", found.volume.name);
         let len = MAX_CHECKSUM.min(found.volume.size - offset);
         let change = Some(Change { kind: Some(Kind::Checksum(Checksum { offset, len })) });
-        let index = leader.propose(Proposal { volume, change }).timeout(PATIENCE).await.context("cannot verify")?.index;
+        let index = leader.submit(Proposal { volume, change }).await.context("cannot verify")?.index;
         let ask = replicas.iter().map(|(_, node, info)| {
             node.get_checksum(ChecksumRequest { volume, index, generation: info.generation })
                 .timeout(CATCH_UP)

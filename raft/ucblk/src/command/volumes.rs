@@ -4,7 +4,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use ucrpc::Code;
 
 use super::text::{say, size, table};
-use crate::cluster::{Cluster, Found, PATIENCE, Survey};
+use crate::cluster::{Cluster, Found, Survey};
 use crate::disk::OpenVolume;
 use crate::proto::change::Kind;
 use crate::proto::{Change, Member, Proposal, Resize, Role, VolumeId};
@@ -46,7 +46,7 @@ pub async fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
     ensure!(bytes >= before, "{name} has {} ({before} bytes), and a volume cannot shrink", size(before));
     if bytes > before {
         let change = Some(Change { kind: Some(Kind::Resize(Resize { size: bytes })) });
-        let proposed = cluster.leader(&found)?.propose(Proposal { volume: found.volume.id, change }).timeout(PATIENCE);
+        let proposed = cluster.leader(&found)?.submit(Proposal { volume: found.volume.id, change });
         if let Err(status) = proposed.await {
             // The leader gives this code to every refusal, also if the size is not at fault.
             let why = if status.code() == Code::EINVAL { status.message().to_owned() } else { status.to_string() };

@@ -77,11 +77,12 @@ impl OpenVolume {
         found.members().members.iter().for_each(|member| _ = self.leader.caller().add(&member.address));
         let wait = Wait { volume: self.volume.id, seconds: self.wait_seconds() };
         let nodes: Vec<_> = found.replicas.iter().filter_map(|(address, ..)| cluster.node(address).ok()).collect();
-        join_all(nodes.iter().map(|node| node.report_wait(wait).timeout(SURVEY_PERIOD).into_future())).await;
+        join_all(nodes.iter().map(|node| node.report_wait(wait).repeatable(true).timeout(SURVEY_PERIOD).into_future()))
+            .await;
         if wait.seconds > 0
             && let Some(follower) = self.stand_in(&found, round)
             && let Ok(node) = cluster.node(follower)
-            && node.lead(VolumeId { volume: self.volume.id }).await.is_ok()
+            && node.lead(VolumeId { volume: self.volume.id }).repeatable(true).await.is_ok()
         {
             tracing::info!("{} leads {} at this export's request", follower.escape_debug(), self.volume.name);
         }

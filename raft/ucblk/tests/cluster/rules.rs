@@ -20,8 +20,8 @@ impl Raw {
     }
 
     async fn propose(&self, kind: Option<Kind>, data: Bytes) -> Result<Outcome, Status> {
-        let call = self.0.propose(Proposal { volume: self.1, change: Some(Change { kind }) });
-        Ok(call.attachment(data).timeout(ucblk::cluster::PATIENCE).await?.into_message())
+        let call = self.0.submit(Proposal { volume: self.1, change: Some(Change { kind }) });
+        Ok(call.attachment(data).await?.into_message())
     }
 
     /// Each of these returns false if the request was fenced.
