@@ -106,6 +106,9 @@ enum Command {
         volume: String,
         /// The new file.
         file: PathBuf,
+        /// Exits with 0 despite these doubts about the image, separated by commas.
+        #[arg(long, value_name = "DOUBTS", value_delimiter = ',')]
+        accept: Vec<salvage::Doubt>,
     },
 }
 
@@ -159,7 +162,9 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,
         Command::Status { watch: false } => status::status(&cluster).await,
         Command::Status { watch: true } => status::watch(&cluster).await,
-        Command::Salvage { dir, volume, file } => salvage::salvage(&cluster, &dir, &volume, &file).await,
+        Command::Salvage { dir, volume, file, accept } => {
+            salvage::salvage(&cluster, &dir, &volume, &file, &accept).await
+        }
         Command::Verify { volume } => verify::verify(&cluster, &volume).await,
         Command::Replace { old, new, from } => {
             replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new, from.as_deref()).await

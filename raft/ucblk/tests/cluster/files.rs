@@ -113,15 +113,16 @@ pub async fn salvage_gets_the_data_out_of_the_last_node() {
     bed.sh(&format!("cp {} expected", bed.image(last).display())).await;
     [4096, 1 << 20].into_iter().for_each(|offset| bed.flip(last, offset, 0));
     let before = fingerprint(&bed, &bed.dir(last)).await;
-    let report = bed.run(&format!("salvage node{last} v out")).await;
+    let report = bed.refuses(&format!("salvage node{last} v out"), "--accept mixed").await;
     assert!(report.contains("may mix older and newer blocks") && report.contains("fsck"), "{report}");
     bed.refuses(&format!("salvage node{last} v out"), "the file exists").await;
+    bed.run(&format!("salvage node{last} v accepted --accept mixed")).await;
     bed.refuses(&format!("salvage node{last} w other"), "0 readable replicas").await;
     assert_eq!(fingerprint(&bed, &bed.dir(last)).await, before);
-    bed.sh("cmp expected out; test ! -e out.unfinished").await;
+    bed.sh("cmp expected out; cmp out accepted; test ! -e out.unfinished").await;
 
     bed.flip(last, 600 << 10, 0);
-    bed.refuses(&format!("salvage node{last} v rotten"), "does not match its checksum").await;
+    bed.refuses(&format!("salvage node{last} v rotten --accept mixed,stale"), "does not match its checksum").await;
     bed.sh(&format!("truncate -s -1 $(ls {}/log/*.wal | tail -1)", bed.folder(last).display())).await;
     let report = bed.refuses(&format!("salvage node{last} v short"), "may lack answered writes").await;
     assert!(report.contains(&format!("node{last}/volumes/")) && !report.contains("short.unfinished"), "{report}");

@@ -39,7 +39,7 @@ pub async fn the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_cras
     disk.write(7 * MIB, filled(3, MIB / 2)).await.unwrap();
     bed.assert_equal_images().await;
     bed.nodes.clear();
-    bed.run("salvage node0 v saved").await;
+    bed.run("salvage node0 v saved --accept mixed").await;
     bed.sh(&format!("cmp saved {}; rm -r node2; mv before node2", bed.image(0).display())).await;
     bed.start(&[0, 1]).await;
     assert_eq!(disk.read(7 * MIB, 8).await.unwrap(), filled(3, 8));

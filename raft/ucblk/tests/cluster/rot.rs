@@ -203,7 +203,7 @@ pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
     eventually("`salvage` knows that the transfer is over", async || {
         let line = format!("rm -rf copy saved; cp -a node{behind} copy");
         crate::bed::output(crate::bed::shell(&bed.root, &line)).await;
-        crate::bed::output(bed.command("salvage copy v saved")).await.0.then_some(())
+        crate::bed::output(bed.command("salvage copy v saved --accept mixed,stale")).await.0.then_some(())
     })
     .await;
 }

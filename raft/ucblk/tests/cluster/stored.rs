@@ -86,11 +86,10 @@ pub async fn the_directory_with_checksums_opens_whole(release: &str, host: &str)
     let members = if release == "580110ea" { [0, 1, 3] } else { [0, 1, 2] };
     let mut stored = Stored::unpack(release, host, members).await;
     let bed = &mut stored.bed;
-    bed.run("salvage node0 v salvaged").await;
+    bed.run("salvage node0 v salvaged --accept mixed").await;
     assert_eq!(bed.sh("cksum <salvaged").await, stored.cksum);
     if ["b3e077ae", "580110ea"].contains(&release) {
-        let report = bed.run(&format!("salvage node{} v clean", members[2])).await;
-        assert!(!report.contains("fsck"), "{report}");
+        bed.run(&format!("salvage node{} v clean", members[2])).await;
     }
 
     for node in members {

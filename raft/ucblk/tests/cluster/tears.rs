@@ -101,8 +101,12 @@ pub async fn status_and_salvage_name_a_torn_log_that_is_the_most_recent() {
     let end = report.split([';', '(']).find(|part| part.starts_with("term ")).unwrap();
 
     bed.kill(stale);
-    let report = bed.run(&format!("salvage node{stale} v stale")).await;
+    let report = bed.refuses(&format!("salvage node{stale} v stale --accept mixed"), "--accept stale").await;
     assert!(report.contains(&format!("a more recent log is on {} ({end})", bed.address(torn))), "{report}");
+    bed.run(&format!("salvage node{stale} v accepted --accept mixed,stale")).await;
+    bed.sh("echo the token of another cluster >other.token").await;
+    bed.refuses(&format!("salvage node{stale} v blind --accept mixed --token-file other.token"), "refuses this client")
+        .await;
 
     bed.kill(torn);
     bed.refuses(&format!("salvage node{torn} v torn"), &format!("its log ends at {end}\n")).await;

@@ -274,7 +274,7 @@ impl Plan {
                 if was_running {
                     bed.start(&[self.subject]).await;
                 }
-                "salvage stopped v saved".to_owned()
+                "salvage stopped v saved --accept mixed,stale".to_owned()
             }
         }
     }
