@@ -19,6 +19,7 @@ cd "$HOME"
 trap '[ $? = 0 ] || tail -n 20 ./*.log' EXIT
 ip link set lo up
 export UCBLK_NODES=tcp://127.0.0.1:7401,tcp://127.0.0.1:7402,tcp://127.0.0.1:7403
+export UCBLK_TOKEN_FILE=$PWD/data/client.token
 export RCLONE_CONFIG=$PWD/rclone.conf AWS_EC2_METADATA_DISABLED=true
 cat >rclone.conf <<'CONFIG'
 [s3]

@@ -59,7 +59,8 @@ kill_leaders() { # FILE
     done
 }
 
-echo 'a token for this test' >token
+(umask 077; echo 'the token of the nodes' >token; echo 'the token of the clients' >client.token)
+export UCBLK_TOKEN_FILE=$PWD/client.token
 for node in 1 2 3; do start $node; done
 eventually ucblk create demo 32M
 ucblk nbd demo --socket demo.sock >export.log 2>&1 &

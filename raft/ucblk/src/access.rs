@@ -1,9 +1,12 @@
 //! How commands and nodes reach nodes, and who may call them.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use ucrpc::transport::ClusterKey;
 use ucrpc::{Channel, ChannelBuilder, Dispatcher, Tls};
 
 /// A shorter token could be guessed.
@@ -13,7 +16,7 @@ const MIN_TOKEN: usize = 16;
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Security")]
 pub struct AccessOptions {
-    /// A file with the token that clients must present.
+    /// A file with the token that clients must present. Other users must not be able to read it.
     #[arg(long, global = true, env = "UCBLK_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
     /// Turns TLS on. Both sides need a certificate from the authority in this file.
@@ -45,8 +48,16 @@ pub type Adjust = fn(&str, ChannelBuilder) -> ChannelBuilder;
 
 /// Reads a token without the white space and the byte order mark that editors put around it.
 pub(crate) fn read_token(path: &Path) -> Result<Bytes> {
-    let content = std::fs::read(path).with_context(|| format!("cannot read the token in {}", path.display()))?;
-    let token = content.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&content).trim_ascii();
+    let mut content = Vec::new();
+    let read = File::open(path).and_then(|mut file| file.read_to_end(&mut content).and(file.metadata()));
+    let about = read.with_context(|| format!("cannot read the token in {}", path.display()))?;
+    ensure!(
+        ClusterKey::is_secret(&about),
+        "other users can read or write the token in {}: run chmod 600 on it",
+        path.display()
+    );
+
+    let token = content.trim_prefix(b"\xef\xbb\xbf").trim_ascii();
     ensure!(
         (MIN_TOKEN..=4096).contains(&token.len()),
         "the token in {} must have {MIN_TOKEN} to 4096 bytes",

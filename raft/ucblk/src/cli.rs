@@ -172,7 +172,10 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
     }
 }
 
-fn start(arguments: Arguments, adjust: Option<Adjust>) -> Result<()> {
+fn start(mut arguments: Arguments, adjust: Option<Adjust>) -> Result<()> {
+    if let Command::Cluster(options) = &arguments.command {
+        options.prepare(&mut arguments.access)?;
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // A host runs an export for each of its volumes.
     let is_client = !matches!(arguments.command, Command::Serve { .. });

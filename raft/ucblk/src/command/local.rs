@@ -32,18 +32,35 @@ pub struct ClusterOptions {
     settings: Settings,
 }
 
-fn node_token(directory: &Path) -> std::io::Result<PathBuf> {
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-    let path = directory.join("node.token");
-    // The token is stored nowhere else, so an empty file after a crash is simply filled.
-    let mut file = File::options().append(true).create(true).mode(0o600).open(&path)?;
-    if file.metadata()?.len() == 0 {
-        writeln!(file, "{:016x}{:016x}", unique(), unique())?;
+impl ClusterOptions {
+    fn node_token(&self) -> PathBuf {
+        self.dir.join("node.token")
     }
-    Ok(path)
+
+    /// Makes the directory and the tokens that are missing. Without a token file or TLS in `access`, the clients' token is in the directory.
+    pub fn prepare(&self, access: &mut AccessOptions) -> Result<()> {
+        let cannot = |path: &Path| format!("cannot write to {}", path.display());
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.dir).with_context(|| cannot(&self.dir))?;
+        if access.tls_ca.is_none() {
+            access.token_file.get_or_insert_with(|| self.dir.join("client.token"));
+        }
+        [&self.node_token()]
+            .into_iter()
+            .chain(&access.token_file)
+            .try_for_each(|path| make_token(path).with_context(|| cannot(path)))
+    }
 }
 
-/// Runs a node at each of the cluster's addresses until `stop` is ready, or until one fails.
+/// Writes a random token, unless the file has one. A token is stored nowhere else, so an empty file after a crash is simply filled.
+fn make_token(path: &Path) -> std::io::Result<()> {
+    if path.metadata().is_ok_and(|about| about.len() > 0) {
+        return Ok(());
+    }
+    let mut file = File::options().append(true).create(true).mode(0o600).open(path)?;
+    writeln!(file, "{:016x}{:016x}", unique(), unique())
+}
+
+/// Runs a node at each of the cluster's addresses until `stop` is ready, or until one fails. Call [`ClusterOptions::prepare`] first.
 pub async fn run(
     cluster: &Cluster,
     options: ClusterOptions,
@@ -51,7 +68,7 @@ pub async fn run(
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     ensure!(cluster.addresses.len() == 3, "give exactly three addresses with --nodes");
-    let token = node_token(&options.dir).with_context(|| format!("cannot write to {}", options.dir.display()))?;
+    let token = options.node_token();
     let (program, stopping) = (std::env::current_exe()?, watch::Sender::new(false));
     let nodes = cluster.addresses.iter().zip(1..).map(|(address, number)| {
         let mut command = Command::new(&program);
@@ -66,6 +83,9 @@ pub async fn run(
     let announce = async {
         while !cluster.survey().await.0[..3].iter().all(|(_, info)| info.is_ok()) {
             tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        if let Some(file) = &access.token_file {
+            say(format!("clients need --token-file {}, or that path in UCBLK_TOKEN_FILE", file.display()));
         }
         say("the cluster is ready; Ctrl-C stops it");
     };

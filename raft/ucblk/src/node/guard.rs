@@ -1,6 +1,5 @@
 //! Who may call a node.
 
-use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,17 +23,11 @@ pub(super) struct Guard {
     peer_calls: Arc<AtomicU64>,
 }
 
-fn is_local(address: &Address) -> bool {
-    address.host_port().is_none_or(|at| {
-        (at.host.as_str(), at.port).to_socket_addrs().is_ok_and(|mut all| all.all(|address| address.ip().is_loopback()))
-    })
-}
-
 impl Guard {
     pub(super) fn new(listen: &Address, node_token: Bytes, access: &Access) -> Result<Self> {
         ensure!(
-            access.token.is_some() || access.tls.is_some() || is_local(&listen.clone().with_override()?),
-            "anybody who reaches {listen} could read and write all volumes: give --token-file or --tls-ca, or listen on loopback"
+            access.token.is_some() || access.tls.is_some(),
+            "anybody who reaches {listen}, such as another user of this host, could read and write all volumes: give --token-file or --tls-ca"
         );
         ensure!(access.token.as_ref() != Some(&node_token), "clients and nodes need different tokens");
         Ok(Self { node_token, client_token: access.token.clone(), peer_calls: Arc::default() })

@@ -11,7 +11,7 @@ pub struct ServeOptions {
     /// The node's directory. An empty or missing one becomes a new node.
     #[arg(long)]
     pub dir: PathBuf,
-    /// Where clients and other nodes connect, such as auto://0.0.0.0:7401. Beyond loopback, this needs --token-file or TLS.
+    /// Where clients and other nodes connect, such as auto://0.0.0.0:7401. A node needs --token-file or TLS.
     #[arg(long, value_name = "ADDRESS")]
     pub listen: Address,
     /// A file with the token that all nodes share. Clients must not have it.

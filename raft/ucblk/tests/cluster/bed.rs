@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -21,6 +21,9 @@ use ucblk::proto::{ReplicaInfo, Role, VolumeId};
 pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
 
 pub const BLOCK: u64 = 4096;
+
+/// What clients present. It is also in the file `client.token`.
+pub const TOKEN: &str = "the token of the clients";
 
 /// Starts a program that cannot read the test's terminal.
 #[track_caller]
@@ -60,6 +63,10 @@ pub async fn write(disk: &OpenVolume, block: u64, value: u64) -> std::io::Result
     disk.write(block * BLOCK, filled(value, BLOCK)).await
 }
 
+pub fn access() -> Access {
+    Access { token: Some(TOKEN.into()), ..Access::default() }
+}
+
 pub struct Bed {
     /// The running nodes, by their number.
     pub nodes: BTreeMap<usize, Process>,
@@ -69,8 +76,8 @@ pub struct Bed {
     pub options: Vec<String>,
     /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
     pub can_cut: bool,
-    /// What clients present. It must be in the file `client.token`, too.
-    pub token: Option<&'static str>,
+    /// The value of `UCBLK_TOKEN_FILE` for nodes and commands.
+    pub token_file: Option<&'static str>,
     pub root: PathBuf,
     /// An address without the last digit of its port.
     pub prefix: String,
@@ -86,13 +93,16 @@ impl Bed {
     }
 
     pub fn at(root: &Path, scheme: &str, options: &str) -> Self {
-        std::fs::write(root.join("node.token"), "a token for the tests\r\n").unwrap();
+        for (name, token) in [("node.token", "a token for the tests\r\n"), ("client.token", TOKEN)] {
+            std::fs::write(root.join(name), token).unwrap();
+            std::fs::set_permissions(root.join(name), PermissionsExt::from_mode(0o600)).unwrap();
+        }
         Self {
             nodes: BTreeMap::new(),
             members: [0, 1, 2],
             options: options.split_whitespace().map(str::to_owned).collect(),
             can_cut: false,
-            token: None,
+            token_file: Some("client.token"),
             root: root.to_owned(),
             prefix: format!("{scheme}://127.{}.{}.{}:740", fastrand::u8(1..), fastrand::u8(..), fastrand::u8(1..255)),
             _temporary: None,
@@ -196,7 +206,7 @@ impl Bed {
         let mut command = Command::new(if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() });
         command.args(["serve", "--listen", &self.address(node), "--node-token-file", "node.token", "--with-parent"]);
         command.arg("--dir").arg(self.dir(node)).args(&self.options).current_dir(&self.root);
-        command.env("UCBLK_TEST_NODE", self.address(node));
+        command.env("UCBLK_TEST_NODE", self.address(node)).envs(self.token_file.map(|file| ("UCBLK_TOKEN_FILE", file)));
         command
     }
 
@@ -241,17 +251,14 @@ impl Bed {
     }
 
     pub fn cluster(&self) -> Cluster {
-        Cluster::new(
-            self.members.map(|node| self.address(node)).into(),
-            Access { token: self.token.map(Into::into), ..Access::default() },
-        )
+        Cluster::new(self.members.map(|node| self.address(node)).into(), access())
     }
 
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(UCBLK);
         command.args(line.split_whitespace()).current_dir(&self.root);
         command.env("UCBLK_NODES", self.cluster().addresses.join(","));
-        command.envs(self.token.map(|_| ("UCBLK_TOKEN_FILE", "client.token")));
+        command.envs(self.token_file.map(|file| ("UCBLK_TOKEN_FILE", file)));
         command
     }
 
@@ -295,7 +302,7 @@ impl Bed {
 
     /// A client of one node, which follows no leader.
     pub fn direct(&self, node: usize) -> VolumeClient {
-        VolumeClient::connect_lazy(self.address(node)).unwrap()
+        VolumeClient::new(access().dial(&self.address(node)).connect_lazy().unwrap())
     }
 
     /// The node that a quorum confirms as the leader of the first volume.
@@ -364,9 +371,10 @@ pub fn flip(path: &Path, offset: u64, bit: u8) {
     file.write_all_at(&[byte[0] ^ (1 << bit)], offset).unwrap();
 }
 
+/// The files that `line` makes are private, as tokens must be.
 pub fn shell(directory: &Path, line: &str) -> Command {
     let mut command = Command::new("sh");
-    command.args(["-ec", line]).current_dir(directory);
+    command.args(["-ec", &format!("umask 077\n{line}")]).current_dir(directory).env("UCBLK_TOKEN_FILE", "client.token");
     command
 }
 

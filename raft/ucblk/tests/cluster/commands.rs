@@ -7,14 +7,16 @@ use std::process::Stdio;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use rustix::process::{Pid, Signal, kill_process};
+use ucblk::access::{Access, AccessOptions};
+use ucblk::cluster::Cluster;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
-use ucblk::proto::Role;
+use ucblk::proto::{NodeInfo, Role};
 use ucrpc::raw::call::MethodName;
 use ucrpc::raw::client::Call;
 use ucrpc::{Channel, Code};
 
-use crate::bed::{Bed, UCBLK, eventually, filled, output, read, shell, sleep, spawn, write};
+use crate::bed::{Bed, TOKEN, UCBLK, eventually, filled, output, read, shell, sleep, spawn, write};
 
 /// With this, no stall of a busy machine causes an election.
 pub const PATIENT: &str = "--election-timeout 3000";
@@ -58,7 +60,8 @@ pub async fn volumes_are_created_listed_and_deleted() {
 }
 
 pub async fn the_local_cluster_restarts_its_nodes() {
-    let bed = Bed::new("auto", "");
+    let mut bed = Bed::new("auto", "");
+    bed.token_file = None;
     let said = || std::fs::read_to_string(bed.root.join("said")).unwrap();
     let pids = || -> Vec<_> {
         said().lines().filter_map(|line| Pid::from_raw(line.split_once("process ")?.1.parse().ok()?)).collect()
@@ -67,9 +70,17 @@ pub async fn the_local_cluster_restarts_its_nodes() {
     let cluster = spawn(bed.command("cluster --dir data").stdout(out.try_clone().unwrap()).stderr(out));
     eventually("it is ready", async || said().contains("is ready").then_some(())).await;
     bed.refuses("cluster --dir data", "another ucblk is using").await;
+    bed.refuses("create v 1M", "check --token-file").await;
+    assert!(said().contains("--token-file data/client.token"), "{}", said());
+    bed.token_file = Some("data/client.token");
     bed.run("create v 1M").await;
-    let disk = bed.open().await;
-    kill_process(pids()[bed.leader_among(&[0, 1, 2]).await], Signal::KILL).unwrap();
+    let options = AccessOptions { token_file: Some(bed.root.join("data/client.token")), ..AccessOptions::default() };
+    let client = Cluster::new(bed.cluster().addresses, Access::new(&options).unwrap());
+    let disk = OpenVolume::open(&client, &client.survey().await.find("v").unwrap(), false).await.unwrap();
+    let leads =
+        |(_, node): &(_, Result<NodeInfo, _>)| node.as_ref().is_ok_and(|node| node.replicas[0].role() == Role::Leader);
+    let leader = eventually("there is a leader", async || client.survey().await.0.iter().position(leads)).await;
+    kill_process(pids()[leader], Signal::KILL).unwrap();
     write(&disk, 1, 7).await.unwrap();
     eventually("the node is back", async || output(bed.command("verify v")).await.0.then_some(())).await;
     assert!(cluster.terminate().await);
@@ -121,9 +132,8 @@ pub async fn a_node_is_replaced_under_writes_with_one_transfer() {
 
 /// Operators restart the next node when `status` exits with 0.
 pub async fn status_fails_until_every_replica_can_stand_in() {
-    let mut bed = Bed::new("tcp", "--checkpoint 1M --transfer-rate 1M --token-file client.token");
-    bed.sh("echo the token of the clients >client.token; echo the token of other nodes >other.token").await;
-    bed.token = Some("the token of the clients");
+    let bed = Bed::new("tcp", "--checkpoint 1M --transfer-rate 1M");
+    bed.sh("echo the token of other nodes >other.token").await;
     let mut bed = bed.with_volume("64M").await;
     bed.becomes_well().await;
     bed.kill(2);
@@ -233,20 +243,24 @@ pub async fn verify_finds_a_flipped_bit() {
 
 pub async fn tokens_keep_strangers_and_clients_out() {
     let mut bed = Bed::new("auto", "--token-file client.token");
+    bed.token_file = None;
     let serve = "serve --dir open --node-token-file node.token --listen";
     bed.sh(r"printf '\357\273\277the token of the clients\r\n' >client.token; printf 'the token of the clients' >plain.token; echo x >short.token").await;
-    bed.refuses(&format!("{serve} auto://0.0.0.0:0"), "give --token-file").await;
+    bed.refuses(&format!("{serve} auto://127.0.0.1:0"), "give --token-file").await;
+    bed.refuses(&format!("{serve} ucx://127.0.0.1:0"), "give --token-file").await;
+    for file in ["node.token", "plain.token"] {
+        bed.sh(&format!("chmod 644 {file}")).await;
+        bed.refuses(&format!("{serve} auto://127.0.0.1:0 --token-file plain.token"), &format!("{file}: run chmod 600"))
+            .await;
+        bed.sh(&format!("chmod 600 {file}")).await;
+    }
     bed.refuses(&format!("{serve} auto://127.0.0.1:0 --token-file node.token"), "different tokens").await;
     bed.refuses(&format!("{serve} auto://127.0.0.1:0 --token-file short.token"), "must have 16").await;
     assert!(!bed.root.join("open").exists());
     bed.start_all().await;
     bed.refuses("list", "check --token-file").await;
     bed.run("create v 1M --token-file plain.token").await;
-    for (token, code) in [
-        ("the token of the clients", Code::EPERM),
-        ("a token for the tests", Code::EINVAL),
-        ("a guess", Code::ERPCAUTH),
-    ] {
+    for (token, code) in [(TOKEN, Code::EPERM), ("a token for the tests", Code::EINVAL), ("a guess", Code::ERPCAUTH)] {
         let channel = Channel::builder(bed.address(0)).credentials(token).connect_lazy().unwrap();
         let call = Call::<_, (), ()>::new(channel, MethodName::from_static("ucrpc.raft.Raft", "Append"), ());
         assert_eq!(call.await.unwrap_err().code(), code);
@@ -270,13 +284,10 @@ async fn get(bed: &Bed, requests: &[(&str, &str)]) -> String {
 
 pub async fn pages_need_what_calls_need() {
     let mut bed = Bed::new("auto", "");
-    bed.start(&[0]).await;
-    assert!(get(&bed, &[("/metrics", "")]).await.contains("process_resident_memory_bytes"));
-    bed.kill(0);
     let longest = "t".repeat(4096);
     std::fs::write(bed.root.join("client.token"), &longest).unwrap();
-    bed.options.push("--token-file=client.token".to_owned());
     bed.start(&[0]).await;
+    assert!(get(&bed, &[("/metrics", &longest)]).await.contains("process_resident_memory_bytes"));
     for path in ["/metrics", "/status", "/connections", "/health"] {
         assert!(get(&bed, &[(path, &longest)]).await.starts_with("HTTP/1.1 200"), "{path}");
         assert_eq!(get(&bed, &[(path, "")]).await + &get(&bed, &[(path, &longest[1..])]).await, "");
@@ -294,7 +305,7 @@ pub async fn metrics_show_a_lost_replica_and_a_lost_quorum() {
         let lines = [("replicas", replicas), ("quorum", quorum)]
             .map(|(name, value)| format!("ucblk_volume_{name}{{volume=\"v\",id=\"{id:016x}\"}} {value}\n"));
         page = eventually(&lines.concat(), async || {
-            Some(get(&bed, &[("/metrics", "")]).await).filter(|page| lines.iter().all(|line| page.contains(line)))
+            Some(get(&bed, &[("/metrics", TOKEN)]).await).filter(|page| lines.iter().all(|line| page.contains(line)))
         })
         .await;
         bed.kill(replicas - 1);
@@ -314,6 +325,7 @@ pub async fn metrics_show_a_lost_replica_and_a_lost_quorum() {
 pub async fn tls_admits_only_certificates() {
     let tls = |name: &str| format!("--tls-ca ca.pem --tls-cert {name}.pem --tls-key {name}.key");
     let mut bed = Bed::new("auto", &tls("node"));
+    bed.token_file = None;
     let (new, host) = (
         "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes",
         bed.prefix.split(['/', ':']).nth(3).unwrap(),

@@ -63,7 +63,8 @@ pub async fn a_follower_leads_for_an_owner_that_cannot_reach_the_leader() {
         }
     }
     let bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
-    let access = Access { adjust: Some(|to, channel| channel.interceptor(Link(to.to_owned()))), ..Access::default() };
+    let access =
+        Access { adjust: Some(|to, channel| channel.interceptor(Link(to.to_owned()))), ..crate::bed::access() };
     let cluster = Cluster::new(bed.cluster().addresses, access);
     let disk = OpenVolume::open(&cluster, &cluster.survey().await.find("v").unwrap(), false).await.unwrap();
     let leader = bed.leader().await;
@@ -90,7 +91,7 @@ pub async fn a_waiting_owner_repeats_neither_connections_nor_data() {
 
     // Within this timeout, the leader stays.
     let mut bed = Bed::new("auto", "--election-timeout 60000").with_volume("1M").await;
-    let cluster = Cluster::new(bed.cluster().addresses, Access { adjust: Some(adjust), ..Access::default() });
+    let cluster = Cluster::new(bed.cluster().addresses, Access { adjust: Some(adjust), ..crate::bed::access() });
     let disk = OpenVolume::open(&cluster, &cluster.survey().await.find("v").unwrap(), false).await.unwrap();
     let followers = bed.others(bed.leader().await);
     followers.iter().for_each(|node| bed.kill(*node));
