@@ -44,13 +44,11 @@ use crate::{Address, Error, ErrorKind, Result};
 /// | keys | ECDSA on P-256 and P-384; Ed25519; RSA with 2048, 3072 or 4096 bits | P-521, Ed448, DSA, RSA-PSS keys, shorter RSA keys |
 /// | signatures of authorities | ECDSA on P-256 and P-384 with SHA-256 or SHA-384; Ed25519; RSA with SHA-256 to SHA-512, also with PSS padding whose salt is as long as the hash | SHA-1, MD5, ECDSA with SHA-512 |
 /// | key formats | PKCS #8, PKCS #1 and SEC1, also without the public key, as Java writes them | keys with a password |
-/// | file formats | PEM, and a single certificate or key in DER | PKCS #12, PKCS #7 and Java key stores |
+/// | file formats | PEM in UTF-8, with any line ends and with or without a byte-order mark | DER, PKCS #12, PKCS #7, Java key stores, and OpenSSL's `TRUSTED CERTIFICATE` |
 ///
 /// This table is for ring. If you install another provider, its algorithms apply.
 ///
-/// PEM may be in UTF-16, indented or quoted as in YAML and JSON, or joined without line breaks. A block behind a `#` is a
-/// comment. The certificates of a chain may be in any order. OpenSSL's `TRUSTED CERTIFICATE` counts only for the uses that it
-/// lists.
+/// A block whose first line begins with `#` is a comment. The certificates of a chain may be in any order.
 ///
 /// A certificate that peers would refuse, such as an expired one, is accepted at startup, with a warning. That also applies to
 /// the self-signed certificate that `openssl req -x509` makes by default: ucrpc's clients refuse it even if they trust it, so

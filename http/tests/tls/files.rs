@@ -11,28 +11,29 @@ const CASES: &[(&str, &str, &str, Option<&str>)] = &[
     ("good.crt", "explicit.key", "ca.crt", None),
     ("ed.crt", "ed.key", "ca.crt", None),
     ("rsa.crt", "rsa.key", "ca.crt", None),
-    ("good.der", "key.der", "ca.crt", None),
-    ("bag.pem", "bag.pem", "joined-ca.crt", None),
-    ("utf16.pem", "utf16.pem", "trusted.crt", None),
-    ("indented.pem", "indented.pem", "servers.crt", None),
-    ("folded.pem", "folded.pem", "ca.crt", None),
-    ("quoted.pem", "quoted.pem", "ca.crt", None),
-    ("joined.crt", "deep.key", "ca.crt", None),
+    ("bag.pem", "bag.pem", "ca.crt", None),
+    ("windows.pem", "windows.pem", "ca.crt", None),
+    ("good.der", "good.key", "ca.crt", Some("good.der is not text in UTF-8")),
+    ("good.crt", "key.der", "ca.crt", Some("key.der is not text in UTF-8")),
+    ("utf16.pem", "utf16.pem", "ca.crt", Some("utf16.pem is not text in UTF-8")),
+    ("indented.pem", "good.key", "ca.crt", Some("indented.pem must be exactly -----BEGIN CERTIFICATE-----")),
+    ("good.crt", "indented.pem", "ca.crt", Some("it needs a line that is exactly -----BEGIN PRIVATE KEY-----")),
+    ("folded.pem", "good.key", "ca.crt", Some("folded.pem must be exactly")),
+    ("good.crt", "folded.pem", "ca.crt", Some("is not valid PEM")),
+    ("joined.crt", "deep.key", "ca.crt", Some("joined.crt must be exactly")),
+    ("good.crt", "good.key", "trusted.crt", Some("trusted.crt must be exactly")),
     ("reversed.crt", "deep.java", "ca.crt", None),
     ("good.crt", "deep.java", "ca.crt", Some("deep.java does not belong to")),
-    ("joined.crt", "middle.key", "ca.crt", Some("middle.key does not belong to")),
+    ("chain.crt", "middle.key", "ca.crt", Some("middle.key does not belong to")),
     ("p521.crt", "p521.key", "ca.crt", Some("p521.key is on the curve P-521: use ECDSA")),
     ("short.crt", "short.key", "ca.crt", Some("short.key is an RSA key of another size")),
     ("pss.crt", "pss.key", "ca.crt", Some("pss.key is an RSA-PSS key")),
     ("good.crt", "locked.key", "ca.crt", Some("locked.key has no private key that can be read: it has a password")),
     ("good.crt", "locked1.key", "ca.crt", Some("it has a password")),
-    ("good.p12", "good.key", "ca.crt", Some("good.p12 has no certificate: it is PKCS #12")),
-    ("good.crt", "good.p12", "ca.crt", Some("it is PKCS #12")),
-    ("good.p7b", "good.key", "ca.crt", Some("it is PKCS #7")),
-    ("good.csr", "good.key", "ca.crt", Some("it is a request")),
-    ("secret.crt", "good.key", "ca.crt", Some("base64 -d")),
-    ("good.crt", "good.key", "damaged.crt", Some("damaged.crt at line 1")),
-    ("good.crt", "good.key", "rejected.crt", Some("is not from an authority")),
+    ("good.p12", "good.key", "ca.crt", Some("good.p12 is not text in UTF-8: convert it to PEM")),
+    ("good.p7b", "good.key", "ca.crt", Some("good.p7b has no certificate")),
+    ("good.csr", "good.key", "ca.crt", Some("good.csr has no certificate")),
+    ("good.crt", "good.key", "damaged.crt", Some("certificate 2 in")),
     ("sha512.crt", "sha512.key", "ca.crt", Some("is signed with ECDSA and SHA-512: have it signed")),
     ("sha1.crt", "sha1.key", "ca.crt", Some("is signed with SHA-1")),
     ("ipdns.crt", "ipdns.key", "ca.crt", Some("as a DNS name, and needs IP:127.0.0.1")),
@@ -68,8 +69,8 @@ fn files_of_other_programs_work_or_are_refused_with_the_cause() {
     let side = |name: &str, trusted| {
         Tls::from_files(at(&format!("{name}.crt")), at(&format!("{name}.key"))).unwrap().trust(at(trusted)).unwrap()
     };
-    let name = connect(&on, side("good", "trusted.crt"), side("nameless", "ca.crt")).unwrap();
+    let name = connect(&on, side("good", "ca.crt"), side("nameless", "ca.crt")).unwrap();
     assert_eq!(name.as_deref(), Some("nameless"));
-    let error = connect(&on, side("good", "servers.crt"), side("nameless", "ca.crt")).unwrap_err();
+    let error = connect(&on, side("good", "other.crt"), side("nameless", "ca.crt")).unwrap_err();
     assert!(error.text().contains("does not trust the authority"), "{error}");
 }

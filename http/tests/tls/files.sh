@@ -1,5 +1,5 @@
 #!/bin/sh
-# Writes certificates and keys into the current folder, in the forms in which OpenSSL, Java, Windows and YAML leave them.
+# Writes certificates and keys into the current folder, in the forms in which OpenSSL, Java, Windows and editors leave them.
 set -eu
 
 # issue NAME ISSUER KEY [OPTIONS]: without an issuer, the certificate is that of a root.
@@ -49,16 +49,13 @@ openssl req -new -key good.key -subj /CN=good -out good.csr
 openssl x509 -in good.crt -outform der -out good.der
 openssl pkey -in good.key -outform der -out key.der
 openssl x509 -in ca.crt -addtrust serverAuth -addtrust clientAuth -trustout | cat other.crt - > trusted.crt
-openssl x509 -in ca.crt -addtrust serverAuth -trustout | cat other.crt - > servers.crt
-openssl x509 -in ca.crt -addreject serverAuth -trustout | cat other.crt - > rejected.crt
 
 cat good.key good.crt > both.pem
 cat middle.crt deep.crt > reversed.crt
 printf %s "$(cat deep.crt)" "$(cat middle.crt)" > joined.crt
-printf %s "$(cat other.crt)" "$(cat ca.crt)" > joined-ca.crt
+cat deep.crt middle.crt > chain.crt
 sed 3d other.crt | cat ca.crt - > damaged.crt
-sed 's/$/\r/' both.pem | iconv -t utf-16 > utf16.pem
+printf '\357\273\277%s\n' "$(cat good.key)" "$(cat good.crt)" | sed 's/$/\r/' > windows.pem
+iconv -t utf-16 both.pem > utf16.pem
 sed 's/^/    /' both.pem > indented.pem
 tr '\n' ' ' < both.pem > folded.pem
-printf 'pem: "%s"\n' "$(sed 's/$/\\n/' both.pem | tr -d '\n')" > quoted.pem
-base64 good.crt > secret.crt

@@ -1,7 +1,6 @@
 //! TLS with rustls. No other module names that crate. This file has the constructors of [`Tls`].
 
 mod configs;
-mod der;
 mod explain;
 mod names;
 mod own;
@@ -24,7 +23,7 @@ use crate::{
 
 impl Tls {
     /// Shows the certificate in a PEM file, in which the intermediate certificates follow it. The key may be PKCS #8, PKCS #1
-    /// or SEC1, without a password. Both may be in one file, and a single one may be in DER. Supported are ECDSA on P-256 and
+    /// or SEC1, without a password. Both may be in one file. Supported are ECDSA on P-256 and
     /// P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits.
     ///
     /// # Errors

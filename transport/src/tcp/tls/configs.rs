@@ -24,32 +24,15 @@ use super::{
 use crate::{Result, tls::no_certificate};
 
 /// The authorities of one file.
-pub(super) struct Authorities {
-    /// Those that may sign the certificates of servers, and those of clients.
-    signing: [Vec<TrustAnchor<'static>>; 2],
-    name: String,
-    /// Why parts of the file were skipped.
-    pub(super) notes: Vec<String>,
-}
+pub(super) struct Authorities(Vec<TrustAnchor<'static>>);
 
 impl Authorities {
     pub(super) fn new(pem: &Pem) -> Result<Self> {
-        let (mut signing, mut notes) = ([Vec::new(), Vec::new()], Vec::new());
-        for listed in pem.certificates(&mut notes)? {
-            let fault = || format!("{} is damaged: remove it, or copy it again", listed.place);
-            match webpki::anchor_from_trusted_cert(&listed.der) {
-                Ok(anchor) => {
-                    let lists = signing.iter_mut().zip(listed.signs).filter(|(_, signs)| *signs);
-                    lists.for_each(|(list, _)| list.push(anchor.to_owned()));
-                }
-                Err(_) if listed.is_required => return Err(invalid(fault())),
-                Err(_) => notes.push(fault()),
-            }
-        }
-        match notes.last() {
-            Some(fault) if signing.iter().all(Vec::is_empty) => Err(invalid(fault)),
-            _ => Ok(Self { signing, name: pem.name.clone(), notes }),
-        }
+        let anchor = |(number, certificate): (usize, _)| match webpki::anchor_from_trusted_cert(certificate) {
+            Ok(anchor) => Ok(anchor.to_owned()),
+            Err(_) => Err(invalid(format!("certificate {number} in {} is damaged: copy it again", pem.name))),
+        };
+        (1..).zip(&pem.certificates()?).map(anchor).collect::<Result<_>>().map(Self)
     }
 }
 
@@ -70,26 +53,20 @@ impl Configs {
     }
 
     pub(super) fn new(own: Option<&Own>, trusted: &[&Authorities]) -> Self {
-        let [of_servers, of_clients] = [(0, "serverAuth"), (1, "clientAuth")].map(|(side, usage)| {
-            let roots = RootCertStore::from_iter(trusted.iter().flat_map(|file| file.signing[side].iter().cloned()));
-            let name = &trusted.first()?.name;
-            let none =
-                || invalid(format!("{name} trusts no authority for {usage}: add that with `openssl x509 -addtrust`"));
-            Some(if roots.is_empty() { Err(none()) } else { Ok(Arc::new(roots)) })
-        });
+        let roots = RootCertStore::from_iter(trusted.iter().flat_map(|file| file.0.iter().cloned()));
+        let roots = (!trusted.is_empty()).then(|| Arc::new(roots));
         let (mut configs, key) =
             (Self::of(None, None), own.map(|own| Arc::new(SingleCertAndKey::from(own.key.clone()))));
         if let Some(key) = &key {
-            let with = |groups: &[_]| server(key.clone(), of_clients.clone().transpose()?, provider(groups));
+            let with = |groups: &[_]| server(key.clone(), roots.clone(), provider(groups));
             // A server would choose P-384 whenever a client offers it, and ring needs seven times as long for that handshake.
             configs.server = with(&[kx_group::X25519, kx_group::SECP256R1]);
             configs.server_p384 = with(&[kx_group::SECP384R1]).ok();
         }
-        if let Some(roots) = of_servers {
-            configs.roots = roots.clone().ok();
-            configs.client = roots.and_then(|roots| client(key, roots));
+        if let Some(roots) = &roots {
+            configs.client = client(key, roots.clone());
         }
-        Self { validity: own.and_then(Own::validity), ..configs }
+        Self { roots, validity: own.and_then(Own::validity), ..configs }
     }
 
     /// `ahead` is what the client has sent so far.

@@ -2,7 +2,7 @@
 
 use rustls::{AlertDescription as Alert, CertificateError as Flaw, Error, InvalidMessage, pki_types::ServerName};
 
-use super::{der, names::WrongId};
+use super::names::WrongId;
 
 pub(super) const AUTHORITY: &str = "is that of an authority: create it with basicConstraints=CA:FALSE";
 
@@ -88,11 +88,16 @@ pub(super) fn flaw(why: &Flaw) -> String {
 
 /// The same for a certificate whose signature, or that of an intermediate one, has an algorithm that cannot be verified.
 pub(super) fn signature(algorithm: &[u8]) -> String {
-    let name = SIGNATURES.iter().find(|(oid, _)| der::mentions(algorithm, oid));
+    let name = SIGNATURES.iter().find(|(oid, _)| mentions(algorithm, oid));
     format!(
         "is signed with {}: have it signed with SHA-256 or SHA-384 by an authority with an RSA, P-256 or P-384 key",
         name.map_or("an unsupported algorithm", |(_, name)| name)
     )
+}
+
+/// Returns true if `der` has this object identifier anywhere. That is good enough to choose the text of an error.
+pub(super) fn mentions(der: &[u8], oid: &[u8]) -> bool {
+    der.windows(oid.len() + 2).any(|at| at[..2] == [0x06, oid.len() as u8] && at[2..] == *oid)
 }
 
 /// Writes a name from webpki's error, such as `DnsName("a")`, as OpenSSL takes it.

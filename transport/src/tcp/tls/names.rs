@@ -1,4 +1,4 @@
-//! Reads the names and the expiry of certificates, and checks SPIFFE ids. webpki parses them.
+//! Reads the names and the expiry of certificates, and checks SPIFFE ids. webpki and x509-cert parse them.
 
 use std::{
     sync::Arc,
@@ -15,50 +15,45 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::ParsedCertificate,
 };
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::EndEntityCert;
+use x509_cert::{
+    certificate::{CertificateInner, Raw},
+    der::{Decode, Tag, Tagged, oid::db::rfc4519::COMMON_NAME},
+    name::Name,
+};
 
-use super::der;
 use crate::tls::Certificate;
+
+/// The fields of a certificate that webpki does not show. This verifies nothing.
+pub(super) fn parse(certificate: &CertificateDer<'_>) -> Option<CertificateInner<Raw>> {
+    CertificateInner::from_der(certificate).ok()
+}
 
 pub(super) fn describe(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
     let first = chain.first()?;
-    let parsed = EndEntityCert::try_from(first).ok()?;
+    let (names, fields) = (EndEntityCert::try_from(first).ok()?, parse(first));
     Some(Certificate {
-        dns_names: parsed.valid_dns_names().map(str::to_owned).collect(),
-        uris: parsed.valid_uri_names().map(str::to_owned).collect(),
-        common_name: common_name(parsed.subject()),
-        expires: expiry(first),
+        dns_names: names.valid_dns_names().map(str::to_owned).collect(),
+        uris: names.valid_uri_names().map(str::to_owned).collect(),
+        common_name: fields.as_ref().and_then(|fields| common_name(fields.tbs_certificate().subject())),
+        expires: fields.as_ref().map(|fields| validity(fields).0),
         chain: chain.iter().map(|der| der.to_vec()).collect(),
     })
 }
 
 /// The common name of a subject that has exactly one, as a UTF8String, PrintableString or IA5String.
-fn common_name(subject: &[u8]) -> Option<String> {
-    let attributes = der::values(subject).flat_map(|(_, set)| der::values(set));
-    let mut names = attributes.filter_map(|(_, attribute)| attribute.strip_prefix(b"\x06\x03\x55\x04\x03"));
-    let (0x0c | 0x13 | 0x16, name, _) = der::split(names.next()?)? else { return None };
-    String::from_utf8(name.to_vec()).ok().filter(|_| names.next().is_none())
+fn common_name(subject: &Name) -> Option<String> {
+    let mut names = subject.iter().filter(|attribute| attribute.oid == COMMON_NAME);
+    let name = &names.next()?.value;
+    let is_text = matches!(name.tag(), Tag::Utf8String | Tag::PrintableString | Tag::Ia5String);
+    String::from_utf8(name.value().to_vec()).ok().filter(|_| is_text && names.next().is_none())
 }
 
-/// webpki tells the date only in an error, so this verifies the certificate at the end of time.
-pub(super) fn expiry(certificate: &CertificateDer<'_>) -> Option<SystemTime> {
-    let (parsed, end) = (EndEntityCert::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
-    match parsed.verify_for_usage(&[], &[], &[], end, KeyUsage::server_auth(), None, None) {
-        Err(webpki::Error::CertExpired { not_after, .. }) => {
-            SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(not_after.as_secs()))
-        }
-        _ => None,
-    }
-}
-
-/// The time from the start of a certificate's validity to its [`expiry`]. webpki reports the start only in an error, too.
-pub(super) fn lifetime(certificate: &CertificateDer<'_>) -> Option<Duration> {
-    let (parsed, epoch) = (EndEntityCert::try_from(certificate).ok()?, UnixTime::since_unix_epoch(Duration::ZERO));
-    let start = match parsed.verify_for_usage(&[], &[], &[], epoch, KeyUsage::server_auth(), None, None) {
-        Err(webpki::Error::CertNotValidYet { not_before, .. }) => not_before,
-        _ => epoch,
-    };
-    expiry(certificate)?.duration_since(SystemTime::UNIX_EPOCH + Duration::from_secs(start.as_secs())).ok()
+/// When a certificate expires, and its whole lifetime.
+pub(super) fn validity(certificate: &CertificateInner<Raw>) -> (SystemTime, Duration) {
+    let validity = certificate.tbs_certificate().validity();
+    let (start, end) = (validity.not_before.to_unix_duration(), validity.not_after.to_unix_duration());
+    (SystemTime::UNIX_EPOCH + end, end.saturating_sub(start))
 }
 
 /// Verifies a server's chain as rustls does, and then its SPIFFE id instead of its host name.

@@ -11,9 +11,14 @@ use rustls::{
     sign::CertifiedKey,
 };
 use webpki::{EndEntityCert, KeyUsage};
+use x509_cert::der::{
+    Decode, Encode, Tag, TagNumber,
+    asn1::AnyRef,
+    oid::db::rfc5912::{SECP_256_R_1, SECP_384_R_1},
+};
 
 use super::{
-    der, explain, names,
+    explain, names,
     pem::{Pem, invalid},
 };
 use crate::Result;
@@ -43,8 +48,6 @@ pub(super) struct Own {
     pub(super) key: Arc<CertifiedKey>,
     /// The file of the certificate.
     pub(super) name: String,
-    /// Why parts of the file were skipped.
-    pub(super) notes: Vec<String>,
 }
 
 const EXPIRED: &str = "has expired: renew it";
@@ -52,9 +55,7 @@ const EARLY: &str = "is not valid yet: check the clocks";
 
 impl Own {
     pub(super) fn new(certificate: &Pem, key: &Pem, provider: &CryptoProvider) -> Result<Self> {
-        let mut notes = Vec::new();
-        let listed = certificate.certificates(&mut notes)?;
-        let (secret, chain) = (key.key()?, Vec::from_iter(listed.iter().map(|listed| listed.der.clone())));
+        let (chain, secret) = (certificate.certificates()?, key.key()?);
         let pair = |at: usize| {
             let mut chain = chain.clone();
             chain[..=at].rotate_right(1);
@@ -74,18 +75,18 @@ impl Own {
             rustls::Error::InconsistentKeys(_) => invalid(format!(
                 "the key in {key} does not belong to the first certificate in {name}: use the key that it was issued for"
             )),
-            rustls::Error::InvalidCertificate(why) => invalid(format!("{} {}", listed[0].place, explain::flaw(&why))),
+            rustls::Error::InvalidCertificate(why) => invalid(format!("the first certificate in {name} {}", explain::flaw(&why))),
             _ => invalid(format!(
                 "the key in {key} {}: use ECDSA on the named curve P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits",
                 unsupported(&secret)
             )),
         })?;
-        Ok(Self { key: Arc::new(pair), name, notes })
+        Ok(Self { key: Arc::new(pair), name })
     }
 
     /// When the first certificate of the chain expires, and its whole lifetime.
     pub(super) fn validity(&self) -> Option<(SystemTime, Duration)> {
-        self.key.cert.iter().filter_map(|der| names::expiry(der).zip(names::lifetime(der))).min()
+        self.key.cert.iter().filter_map(names::parse).map(|certificate| names::validity(&certificate)).min()
     }
 
     /// Why peers would refuse the certificate now, whomever they trust. Each text ends a sentence that begins with "the
@@ -122,15 +123,15 @@ impl Own {
                 "is followed by an issuer that has expired, or is not valid yet: replace the intermediate certificate",
             ),
             (
-                others.iter().any(|der| der::fields(der).count() != 3),
+                others.iter().any(|der| names::parse(der).is_none()),
                 "is followed by a damaged certificate: copy the chain again",
             ),
         ];
         faults.extend(checks.into_iter().filter(|(applies, _)| *applies).map(|(_, fault)| fault));
         let known = provider.signature_verification_algorithms.all;
-        let signature = der::fields(own).nth(1).map(|(_, algorithm)| algorithm);
-        let unknown = signature.filter(|id| !known.iter().any(|known| known.signature_alg_id().as_ref() == *id));
-        faults.into_iter().map(str::to_owned).chain(unknown.map(explain::signature)).collect()
+        let unknown = signature_algorithm(own)
+            .filter(|id| !known.iter().any(|known| known.signature_alg_id().as_ref() == id.as_slice()));
+        faults.into_iter().map(str::to_owned).chain(unknown.as_deref().map(explain::signature)).collect()
     }
 
     /// Why this must not replace `old`: it has a fault that the old one lacks. Anything may replace one that is not valid.
@@ -142,9 +143,7 @@ impl Own {
         let own = self.key.cert.first()?;
         let lacks_issuer = self.issuers_of(own).is_empty() && !old.issuers_of(own).is_empty();
         let lacking = lacks_issuer.then(|| "lacks the intermediate certificate of the old one: append it".to_owned());
-        let cut =
-            (self.notes.len() > old.notes.len()).then(|| "is followed by a damaged block: copy it again".to_owned());
-        self.faults(roles, provider).into_iter().find(|fault| !known.contains(fault)).or(lacking).or(cut)
+        self.faults(roles, provider).into_iter().find(|fault| !known.contains(fault)).or(lacking)
     }
 
     /// The intermediate certificates of this chain whose subject has issued `certificate`.
@@ -158,6 +157,12 @@ impl Own {
 /// The first thing that webpki finds wrong. It checks dates, constraints and usage before it misses the authority.
 fn problem(certificate: &CertificateDer<'_>, usage: KeyUsage) -> Option<webpki::Error> {
     EndEntityCert::try_from(certificate).ok()?.verify_for_usage(&[], &[], &[], UnixTime::now(), usage, None, None).err()
+}
+
+/// The algorithm of a certificate's signature, in the form in which rustls names algorithms.
+fn signature_algorithm(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    let id = names::parse(certificate)?.signature_algorithm().to_der().ok()?;
+    Some(AnyRef::from_der(&id).ok()?.value().to_vec())
 }
 
 fn is_authority(certificate: &CertificateDer<'_>) -> bool {
@@ -174,27 +179,32 @@ fn has_no_name(certificate: &CertificateDer<'_>) -> bool {
 /// An ECDSA key in the form that ring needs: with its public key, which Java leaves out, and without explicit curve parameters.
 /// The public key comes from the certificate, and ring checks that it belongs to the secret.
 fn completed(key: &PrivateKeyDer<'_>, certificate: &CertificateDer<'_>) -> Option<PrivateKeyDer<'static>> {
-    const CURVES: [(&[u8], usize); 2] = [(b"\x2a\x86\x48\xce\x3d\x03\x01\x07", 32), (b"\x2b\x81\x04\x00\x22", 48)];
+    // A key in PKCS #8 wraps one in SEC1 as its third field, whose second field is the secret.
+    let field = |der, at: usize| Some(Vec::<AnyRef<'_>>::from_der(der).ok()?.get(at)?.value());
     let sec1 = match key {
-        PrivateKeyDer::Pkcs8(_) => der::fields(key.secret_der()).nth(2)?.1,
+        PrivateKeyDer::Pkcs8(_) => field(key.secret_der(), 2)?,
         _ => key.secret_der(),
     };
-    let (0x04, secret) = der::fields(sec1).nth(1)? else { return None };
-    let info = EndEntityCert::try_from(certificate).ok()?.subject_public_key_info();
-    let (algorithm, public) = der::fields(&info).next().zip(der::fields(&info).nth(1))?;
-    let (_, len) = CURVES.into_iter().find(|(curve, _)| der::mentions(algorithm.1, curve))?;
-    let wrap = |tag: u8, contents: &[u8]| {
-        let len = u8::try_from(contents.len()).ok()?;
-        Some([&[tag][..], if len < 0x80 { &[] } else { &[0x81] }, &[len], contents].concat())
+    let (secret, certificate) = (field(sec1, 1)?, names::parse(certificate)?);
+    let info = certificate.tbs_certificate().subject_public_key_info();
+    let len = match info.algorithm.parameters.as_ref()?.decode_as().ok()? {
+        SECP_256_R_1 => 32,
+        SECP_384_R_1 => 48,
+        _ => return None,
     };
+
     // Older versions of Java write the secret as a number, whose length varies.
-    let padded = [&vec![0; len], secret].concat();
-    let fields = [wrap(der::INTEGER, &[1])?, wrap(0x04, &padded[secret.len()..])?, wrap(0xa1, &wrap(0x03, public.1)?)?];
-    Some(PrivateKeyDer::Sec1(wrap(der::SEQUENCE, &fields.concat())?.into()))
+    let (padded, public) = ([&vec![0; len], secret].concat(), info.subject_public_key.to_der().ok()?);
+    let fields = vec![
+        AnyRef::new(Tag::Integer, &[1]).ok()?,
+        AnyRef::new(Tag::OctetString, &padded[secret.len()..]).ok()?,
+        AnyRef::new(Tag::ContextSpecific { constructed: true, number: TagNumber(1) }, &public).ok()?,
+    ];
+    Some(PrivateKeyDer::Sec1(fields.to_der().ok()?.into()))
 }
 
 fn unsupported(key: &PrivateKeyDer<'_>) -> &'static str {
-    let found = UNSUPPORTED.iter().find(|(oid, _)| der::mentions(key.secret_der(), oid));
+    let found = UNSUPPORTED.iter().find(|(oid, _)| explain::mentions(key.secret_der(), oid));
     let rsa = matches!(key, PrivateKeyDer::Pkcs1(_)).then_some(&UNSUPPORTED[5]);
     rsa.or(found).map_or("is damaged, of another type than its certificate, or of an unknown type", |(_, what)| what)
 }

@@ -140,15 +140,10 @@ impl State {
 
     /// Logs what is wrong with the files in use. They are not refused for that, because some peers may accept them.
     fn warn(&self) {
-        let own = self.own.as_ref().map(|(_, own)| own);
-        if let Some(own) = own {
+        if let Some((_, own)) = &self.own {
             for fault in own.faults(self.roles, &provider(&[])) {
                 log!(warn, "peers may refuse this side: the certificate in {} {fault}", own.name);
             }
-        }
-        let trusted = self.trusted.iter().flatten().flat_map(|(_, authorities)| &authorities.notes);
-        for note in own.iter().flat_map(|own| &own.notes).chain(trusted) {
-            log!(warn, "a certificate is skipped: {note}");
         }
     }
 }

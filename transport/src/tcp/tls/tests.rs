@@ -229,7 +229,9 @@ fn files_are_read_as_people_save_them_and_errors_name_them() {
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("ca"));
     let own = authority.issue(&[]);
     let both = format!("\u{feff}{}a comment\n\u{feff}{}", own.key, own.certificate).replace('\n', "\r\n");
-    Tls::from_pem(&both, &both).unwrap();
+    for text in [both.replace('\n', ""), both] {
+        Tls::from_pem(&text, &text).unwrap();
+    }
     let ([certificate, key], [_, other]) =
         (own.write(folder.path(), "a"), authority.issue(&[]).write(folder.path(), "b"));
     for (result, why) in [
@@ -303,11 +305,10 @@ fn a_removed_authority_is_not_trusted_while_other_files_are_unusable() {
 }
 
 #[test]
-fn an_authority_in_a_comment_is_not_trusted_and_a_damaged_one_that_is_indented_is_skipped() {
+fn an_authority_in_a_comment_is_not_trusted() {
     let [ours, other] = ["ours", "other"].map(Authority::new);
-    let each_line = |before: &str| String::from_iter(other.pem().lines().map(|line| format!("{before}{line}\n")));
-    let damaged = each_line("  ").replacen("MII", "", 1);
-    for rest in [each_line("# "), format!("# old: {}", other.pem()), format!("OFF{}", other.pem()), damaged] {
+    let commented = String::from_iter(other.pem().lines().map(|line| format!("# {line}\n")));
+    for rest in [commented, format!("# old: {}", other.pem())] {
         let client = Tls::anonymous().trust_pem(ours.pem() + &rest).unwrap();
         let own = other.issue(&[]);
         let error = shake(&client, &Tls::from_pem(own.certificate, own.key).unwrap(), 4096).err().unwrap();
@@ -315,18 +316,29 @@ fn an_authority_in_a_comment_is_not_trusted_and_a_damaged_one_that_is_indented_i
     }
 }
 
+#[test]
+fn no_certificate_of_a_bundle_is_skipped_silently() {
+    let [first, second] = ["first", "second"].map(|name| Authority::new(name).pem());
+    let lines = first.lines().count();
+    for (bundle, line) in [
+        (format!("{first}  {second}"), lines + 1),
+        (format!("{}{second}", first.trim_end()), lines),
+        (first.clone() + &second.replace(" CERTIFICATE", " TRUSTED CERTIFICATE"), lines + 1),
+    ] {
+        for end in ["\n", "\r\n", "\r"] {
+            let error = Tls::anonymous().trust_pem(bundle.replace('\n', end)).unwrap_err();
+            assert!(error.text().starts_with(&format!("line {line} of the PEM text must be")), "{error}");
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, rng_seed: RngSeed::Fixed(37), ..ProptestConfig::default() })]
 
     #[test]
-    fn no_changed_file_panics_or_is_quoted(edits in vec((any::<usize>(), any::<u8>()), 0..4), cut: usize, is_der: bool) {
-        use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+    fn no_changed_file_panics_or_is_quoted(edits in vec((any::<usize>(), 0..=0x80_u8), 0..4), cut: usize) {
         let own = Authority::new("ca").issue(&[]);
         let mut files = [own.certificate.clone().into_bytes(), own.key.clone().into_bytes()];
-        if is_der {
-            let key = PrivateKeyDer::from_pem_slice(&files[1]).unwrap().secret_der().to_vec();
-            files = [CertificateDer::from_pem_slice(&files[0]).unwrap().to_vec(), key];
-        }
         let (file, is_cut) = (&mut files[cut % 2], cut % 3 == 0);
         for (at, byte) in &edits {
             let len = file.len();
