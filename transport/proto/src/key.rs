@@ -25,7 +25,7 @@ impl ClusterKey {
 
     /// The key in the format of a key file: 64 hexadecimal digits.
     pub fn to_hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        base16ct::lower::encode_string(&self.0)
     }
 
     /// Whether a key file is secret: nobody but its owner can read or write it. A file of root may also be readable by a group of
@@ -68,17 +68,9 @@ impl FromStr for ClusterKey {
 
     fn from_str(text: &str) -> Result<Self, Error> {
         // Windows may put a mark before the text, which says only that it is UTF-8.
-        let digits = text.trim_start_matches('\u{feff}').trim().as_bytes();
-        let mut key = [0; LEN];
-        let bad = || Error::new(ErrorKind::Invalid, "a cluster key has 64 hexadecimal digits");
-        if digits.len() != 2 * LEN {
-            return Err(bad());
-        }
-        for (byte, pair) in key.iter_mut().zip(digits.as_chunks::<2>().0) {
-            let digit = |at: usize| char::from(pair[at]).to_digit(16).ok_or_else(bad);
-            *byte = (digit(0)? << 4 | digit(1)?) as u8;
-        }
-        Ok(Self(key))
+        let digits = text.trim_prefix('\u{feff}').trim();
+        let key = base16ct::mixed::decode_vec(digits).ok().and_then(|bytes| bytes.try_into().ok());
+        key.map(Self).ok_or_else(|| Error::new(ErrorKind::Invalid, "a cluster key has 64 hexadecimal digits"))
     }
 }
 
@@ -90,7 +82,7 @@ mod tests {
     fn a_key_survives_writing_and_reading() {
         let key: ClusterKey = format!("{}\n", ClusterKey::new([0xa7; LEN]).to_hex()).parse().expect("a key");
         assert_eq!(key, ClusterKey::new([0xa7; LEN]));
-        let by_windows = format!("\u{feff}{}\r\n", key.to_hex());
+        let by_windows = format!("\u{feff}{}\r\n", key.to_hex().to_uppercase());
         assert_eq!(by_windows.parse::<ClusterKey>().expect("a key"), key);
         for bad in ["", "a7", &"g".repeat(64), &"a".repeat(65), &"é".repeat(32)] {
             assert!(bad.parse::<ClusterKey>().is_err(), "{bad:?}");
