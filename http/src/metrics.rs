@@ -6,12 +6,12 @@ mod process;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write,
     panic::{AssertUnwindSafe, catch_unwind},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use prometheus::proto::MetricType::{COUNTER, GAUGE, HISTOGRAM};
 use ucrpc_rpc::{
     Channel, Code,
     server::{Activity, Monitor, ServerStats},
@@ -66,17 +66,17 @@ pub(crate) fn code_name(code: Option<Code>) -> String {
 fn field(prefix: &str, name: &str, help: &'static str) -> Family {
     // Only the sums of `ServerStats` are gauges there.
     if GAUGES.contains(&name) && (prefix, name) != ("server", "connections") {
-        family(&format!("{prefix}_{name}"), help, "gauge")
+        family(&format!("{prefix}_{name}"), help, GAUGE)
     } else {
-        family(&format!("{prefix}_{name}_total"), help, "counter")
+        family(&format!("{prefix}_{name}_total"), help, COUNTER)
     }
 }
 
 fn collect(server: &Monitor, channels: &[(String, Channel)]) -> Vec<Family> {
     let build = [(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1)];
     let mut all = vec![
-        family("build_info", "The version of ucrpc.", "gauge").with(build),
-        family("server_ready", "Whether clients should use the server.", "gauge")
+        family("build_info", "The version of ucrpc.", GAUGE).with(build),
+        family("server_ready", "Whether clients should use the server.", GAUGE)
             .with([(Labels::new(), server.is_ready().into())]),
     ];
     for (name, help, value) in server_stats(server).named() {
@@ -85,7 +85,7 @@ fn collect(server: &Monitor, channels: &[(String, Channel)]) -> Vec<Family> {
     connections(server, &mut all);
     let fallbacks = server.fallbacks().into_iter().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
     let help = "Clients that got TCP although they had asked for something faster.";
-    all.push(family("fallbacks_total", help, "counter").with(fallbacks));
+    all.push(family("fallbacks_total", help, COUNTER).with(fallbacks));
     tls(server, &mut all);
     dispatchers(server, &mut all);
     let activity = server.activity();
@@ -111,7 +111,7 @@ fn of_channels(channels: &[(String, Channel)]) -> impl Iterator<Item = Family> {
     }
     all.into_iter().map(|((name, help), values)| {
         let family = match name {
-            "in_flight" | "list_failing" => family(&format!("channel_{name}"), help, "gauge"),
+            "in_flight" | "list_failing" => family(&format!("channel_{name}"), help, GAUGE),
             _ => field("channel", name, help),
         };
         family.with(values.into_iter().map(|(channel, value)| (vec![("channel", channel)], value)))
@@ -129,16 +129,16 @@ fn tls(server: &Monitor, all: &mut Vec<Family>) {
     let Some(stats) = server.tls() else { return };
     let results = [("ok", stats.accepted), ("failed", stats.failed), ("no_tls", stats.plain)];
     let results = results.map(|(result, count)| (vec![("result", result.to_owned())], count));
-    all.push(family("tls_handshakes_total", "TLS handshakes of clients, by how they ended.", "counter").with(results));
+    all.push(family("tls_handshakes_total", "TLS handshakes of clients, by how they ended.", COUNTER).with(results));
     let (help, fails) = ("1 while a changed file for TLS cannot be used.", u64::from(stats.renewal_error.is_some()));
-    all.push(family("tls_renewal_failing", help, "gauge").with([(Labels::new(), fails)]));
+    all.push(family("tls_renewal_failing", help, GAUGE).with([(Labels::new(), fails)]));
     if let Some(at) = stats.expires.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         let help = "When the server's certificate expires, in seconds since 1970.";
-        all.push(family("tls_certificate_expires_seconds", help, "gauge").with([(Labels::new(), at.as_secs())]));
+        all.push(family("tls_certificate_expires_seconds", help, GAUGE).with([(Labels::new(), at.as_secs())]));
     }
     if let Some(time) = stats.lifetime {
         let help = "The whole period of validity of the server's certificate.";
-        all.push(family("tls_certificate_lifetime_seconds", help, "gauge").with([(Labels::new(), time.as_secs())]));
+        all.push(family("tls_certificate_lifetime_seconds", help, GAUGE).with([(Labels::new(), time.as_secs())]));
     }
 }
 
@@ -162,11 +162,9 @@ fn connections(server: &Monitor, all: &mut Vec<Family>) {
         vec![("transport", transport.to_owned()), ("protocol", protocol.to_owned())]
     };
     let open = open.into_iter().map(|(key, count)| (labels(key), count));
-    all.push(family("connections", "Open connections of clients.", "gauge").with(open));
+    all.push(family("connections", "Open connections of clients.", GAUGE).with(open));
     let stalled = stalled.into_iter().map(|(reason, count)| (vec![("reason", reason)], count));
-    all.push(
-        family("stalled_connections", "Connections on which data waits and nothing moves.", "gauge").with(stalled),
-    );
+    all.push(family("stalled_connections", "Connections on which data waits and nothing moves.", GAUGE).with(stalled));
 }
 
 fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {
@@ -176,13 +174,13 @@ fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {
             if number == 0 {
                 all.push(field("dispatcher", name, help));
             }
-            all[first + at].add(vec![("dispatcher", number.to_string())], value);
+            all[first + at].add(vec![("dispatcher", number.to_string())], value as f64);
         }
     }
     let pools = || ucrpc_transport::__private::pools(server.dispatchers()).map(Pool::stats);
     let (receive, send) = (pools().map(|pool| pool.receive_in_use).sum(), pools().map(|pool| pool.send_in_use).sum());
     let lent = [("receive", receive), ("send", send)].map(|(to, bytes)| (vec![("purpose", to.to_owned())], bytes));
-    all.push(family("pool_bytes", "Buffers for large messages that are in use.", "gauge").with(lent));
+    all.push(family("pool_bytes", "Buffers for large messages that are in use.", GAUGE).with(lent));
     for (name, help, value) in ucrpc_transport::MemoryStats::now().named() {
         all.push(field("memory", name, help).with([(Labels::new(), value)]));
     }
@@ -193,31 +191,31 @@ fn load(activity: &Activity, all: &mut Vec<Family>) {
         return;
     }
     let help = "Time in which the dispatcher worked or was blocked. Spinning does not count.";
-    let mut busy = family("dispatcher_busy_seconds_total", help, "counter");
+    let mut busy = family("dispatcher_busy_seconds_total", help, COUNTER);
     for (number, time) in activity.busy.iter().enumerate() {
-        busy.samples.push(("", vec![("dispatcher", number.to_string())], time.as_secs_f64()));
+        busy.add(vec![("dispatcher", number.to_string())], time.as_secs_f64());
     }
     let help = "Time from the dispatcher's last look before a request arrived to the start of its handler.";
-    let mut waits = family("server_call_wait_seconds", help, "histogram");
+    let mut waits = family("server_call_wait_seconds", help, HISTOGRAM);
     waits.add_histogram(Labels::new(), &activity.waits);
     all.extend([busy, waits]);
 }
 
 fn calls(activity: &Activity, all: &mut Vec<Family>) {
-    let mut calls = family("server_calls_total", "Calls that have ended, by their code.", "counter");
-    let mut errors = family("server_call_errors_total", "Calls that ended with an error.", "counter");
+    let mut calls = family("server_calls_total", "Calls that have ended, by their code.", COUNTER);
+    let mut errors = family("server_call_errors_total", "Calls that ended with an error.", COUNTER);
     let help = "Time from the start of a call's handler to its result.";
-    let mut durations = family("server_call_duration_seconds", help, "histogram");
+    let mut durations = family("server_call_duration_seconds", help, HISTOGRAM);
     for method in &activity.methods {
         let labels = vec![("service", method.service.to_owned()), ("method", method.method.to_owned())];
         let mut codes = method.errors.clone();
         *codes.entry(Some(Code::OK)).or_default() += method.succeeded;
-        codes.into_iter().for_each(|(code, count)| calls.add(and(&labels, "code", code_name(code)), count));
-        errors.add(labels.clone(), method.failed);
+        codes.into_iter().for_each(|(code, count)| calls.add(and(&labels, "code", code_name(code)), count as f64));
+        errors.add(labels.clone(), method.failed as f64);
         durations.add_histogram(labels, &method.durations);
     }
     let refused = activity.refused.iter().map(|(code, count)| (vec![("code", code_name(*code))], *count));
-    let refused = family("server_refused_total", "Calls that got no handler, by their code.", "counter").with(refused);
+    let refused = family("server_refused_total", "Calls that got no handler, by their code.", COUNTER).with(refused);
     all.extend([calls, errors, refused, durations]);
 }
 
@@ -231,16 +229,7 @@ fn streaming_methods(server: &Monitor, activity: &Activity) -> Family {
     let called = activity.methods.iter().filter(|method| streaming.contains(&(method.service, method.method)));
     let labels =
         called.map(|method| vec![("service", method.service.to_owned()), ("method", method.method.to_owned())]);
-    family("server_method_streams", "1 for a method that returns a stream.", "gauge").with(labels.map(|of| (of, 1)))
-}
-
-fn labels(labels: &Labels) -> String {
-    if labels.is_empty() {
-        return String::new();
-    }
-    let escape = |value: &str| value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-    let pairs: Vec<_> = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
-    format!("{{{}}}", pairs.join(","))
+    family("server_method_streams", "1 for a method that returns a stream.", GAUGE).with(labels.map(|of| (of, 1)))
 }
 
 /// How long clients share the same answer, so that many of them at once cost little.
@@ -305,26 +294,19 @@ fn prometheus(server: &Monitor, channels: &[(String, Channel)], names: Names) ->
         Names::Ucrpc => collect(server, channels),
         Names::Brpc(port) => brpc::collect(server, port),
     };
-    let mut text = String::new();
-    for Family { name, help, kind, samples } in families {
-        let _ = write!(text, "# HELP {name} {}\n# TYPE {name} {kind}\n", help.trim().replace('\\', "\\\\"));
-        for (end, of, value) in samples {
-            let _ = writeln!(text, "{name}{end}{} {value}", labels(&of));
-        }
-    }
-    text
+    families.iter().map(Family::text).collect()
 }
 
 /// The metrics whose names match a pattern, one a line as in brpc.
 pub(crate) fn vars(server: &Monitor, channels: &[(String, Channel)], patterns: &str) -> Page {
     let mut rows = Vec::new();
-    for Family { name, help, samples, .. } in collect(server, channels) {
-        if patterns.split(';').any(|pattern| matches(pattern, &name)) {
+    for family in collect(server, channels) {
+        if patterns.split(';').any(|pattern| matches(pattern, family.0.name())) {
+            let text = family.text();
+            let samples = text.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
             // Once is enough for the buckets of a histogram.
-            let helps = std::iter::once(help.trim()).chain(std::iter::repeat(""));
-            rows.extend(samples.iter().zip(helps).map(|((end, of, value), help)| {
-                vec![format!("{name}{end}{}", labels(of)), value.to_string(), help.to_owned()]
-            }));
+            let helps = std::iter::once(family.0.help()).chain(std::iter::repeat(""));
+            rows.extend(samples.zip(helps).map(|((name, value), help)| [name, value, help].map(str::to_owned).into()));
         }
     }
     let columns = &[Column::Text("name"), Column::Number("value"), Column::Text("meaning")];

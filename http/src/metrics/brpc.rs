@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use prometheus::proto::MetricType::{COUNTER, GAUGE};
 use ucrpc_rpc::server::{Activity, MethodLatency, Monitor};
 
 use super::{
-    family::{Family, LONGEST, Labels},
+    family::{Family, LONGEST},
     process::Process,
 };
 
@@ -13,7 +14,7 @@ use super::{
 const QUANTILES: [f64; 6] = [0.8, 0.9, 0.99, 0.999, 0.9999, 1.0];
 
 fn gauge(prefix: &str, (name, help, value): (&str, &'static str, f64)) -> Family {
-    Family::single(format!("{prefix}_{name}"), help, "gauge", value)
+    Family::single(format!("{prefix}_{name}"), help, GAUGE, value)
 }
 
 /// The names contain the server's `port`.
@@ -41,21 +42,27 @@ pub(super) fn collect(server: &Monitor, port: u16) -> Vec<Family> {
     }
     // The errors of `Get` and the calls of `GetError` have one name, and Prometheus refuses a name that comes twice.
     let mut seen = BTreeSet::new();
-    all.retain(|family| seen.insert(family.name.clone()));
+    all.retain(|family| seen.insert(family.0.name().to_owned()));
     all
 }
 
 /// brpc does not count failed calls as calls.
-fn of_method(name: &str, total: &MethodLatency, recent: &Activity) -> [Family; 4] {
+///
+/// brpc declares the latencies as a summary, but Prometheus's parser `expfmt` refuses a summary with `quantile="avg"`. A gauge and
+/// two counters give the same series.
+fn of_method(name: &str, total: &MethodLatency, recent: &Activity) -> [Family; 6] {
     let now = recent.method(total.service, total.method);
     let us = |time: Duration| time.as_micros() as f64;
     let quantiles = QUANTILES.map(|part| (part.to_string(), now.map(|now| us(now.quantile(part).min(LONGEST)))));
     let mean = ("avg".to_owned(), now.map(|now| (us(now.total) / now.count().max(1) as f64).round()));
-    let sample = |(quantile, value): (String, Option<f64>)| ("", vec![("quantile", quantile)], value.unwrap_or(0.0));
-    let mut samples: Vec<_> = quantiles.into_iter().chain([mean]).map(sample).collect();
-    samples.extend([("_sum", Labels::new(), us(total.total)), ("_count", Labels::new(), total.succeeded as f64)]);
+    let mut latency = Family::new(name.to_owned(), "Recent latency in microseconds.", GAUGE);
+    for (quantile, value) in quantiles.into_iter().chain([mean]) {
+        latency.add(vec![("quantile", quantile)], value.unwrap_or(0.0));
+    }
     [
-        Family { name: name.to_owned(), help: "Recent latency in microseconds.", kind: "summary", samples },
+        latency,
+        Family::single(format!("{name}_sum"), "Microseconds that calls have taken.", COUNTER, us(total.total)),
+        Family::single(format!("{name}_count"), "Successful calls.", COUNTER, total.succeeded as f64),
         gauge(name, ("qps", "Successful calls per second.", recent.rate(now.map_or(0, |now| now.succeeded)))),
         gauge(name, ("error", "Failed calls.", total.failed as f64)),
         gauge(name, ("eps", "Failed calls per second.", recent.rate(now.map_or(0, |now| now.failed)))),

@@ -1,11 +1,8 @@
 //! What Linux says about this process. Without `/proc`, its metrics are missing.
 
-use std::{fs, sync::OnceLock};
+use prometheus::proto::MetricType::{COUNTER, GAUGE};
 
 use super::family::Family;
-
-/// The unit of times in `/proc`, per second. It is the same on all processors that Rust supports.
-const TICKS: f64 = 100.0;
 
 pub(crate) struct Process {
     pub(crate) cpu_seconds: f64,
@@ -18,52 +15,47 @@ pub(crate) struct Process {
     pub(crate) max_fds: f64,
 }
 
-/// The number after `name` in the line of a file that begins with it.
-fn number(file: &str, name: &str) -> Option<f64> {
-    let text = fs::read(file).ok()?;
-    String::from_utf8_lossy(&text)
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok())
-}
-
-/// When the machine started. The kernel's answer moves when somebody sets the clock, which would look like a restart.
-fn boot_time() -> Option<f64> {
-    static KNOWN: OnceLock<f64> = OnceLock::new();
-    KNOWN.get().copied().or_else(|| number("/proc/stat", "btime").map(|time| *KNOWN.get_or_init(|| time)))
-}
-
 impl Process {
+    /// The collector of the crate `prometheus` would round the CPU time down to whole seconds, which spoils its rate.
+    #[cfg(target_os = "linux")]
     pub(crate) fn read() -> Option<Self> {
-        let stat = fs::read("/proc/self/stat").ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // Fields have the numbers of proc(5). The second one is the program's name, which may contain anything.
-        let field = |number: usize| stat.rsplit(')').next()?.split_whitespace().nth(number - 3)?.parse::<f64>().ok();
-        let open_fds = match fs::metadata("/proc/self/fd").ok()?.len() {
-            // Before Linux 6.2, the folder has no size.
-            0 => fs::read_dir("/proc/self/fd").ok()?.count() as f64,
-            count => count as f64,
-        };
+        use procfs::{WithCurrentSystemInfo, process::LimitValue};
+
+        // The kernel's answer moves when somebody sets the clock, which would look like a restart.
+        static BOOT_TIME: std::sync::OnceLock<u64> = std::sync::OnceLock::new();
+        let boot_time = BOOT_TIME.get().copied().or_else(|| procfs::boot_time_secs().ok())?;
+
+        let process = procfs::process::Process::myself().ok()?;
+        let (stat, ticks) = (process.stat().ok()?, procfs::ticks_per_second() as f64);
         Some(Self {
-            cpu_seconds: (field(14)? + field(15)?) / TICKS,
-            started: boot_time()? + field(22)? / TICKS,
-            threads: field(20)?,
-            virtual_bytes: field(23)?,
-            resident_bytes: number("/proc/self/status", "VmRSS:")? * 1024.0,
-            open_fds,
-            max_fds: number("/proc/self/limits", "Max open files")?,
+            cpu_seconds: (stat.utime + stat.stime) as f64 / ticks,
+            started: *BOOT_TIME.get_or_init(|| boot_time) as f64 + stat.starttime as f64 / ticks,
+            threads: stat.num_threads as f64,
+            virtual_bytes: stat.vsize as f64,
+            resident_bytes: stat.rss_bytes().get() as f64,
+            open_fds: process.fd_count().ok()? as f64,
+            max_fds: match process.limits().ok()?.max_open_files.soft_limit {
+                LimitValue::Value(limit) => limit as f64,
+                LimitValue::Unlimited => f64::INFINITY,
+            },
         })
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn read() -> Option<Self> {
+        None
     }
 
     /// With the names that Prometheus's own libraries use.
     pub(super) fn families(self) -> [Family; 7] {
         [
-            ("cpu_seconds_total", "CPU time of all threads. Spinning counts.", "counter", self.cpu_seconds),
-            ("start_time_seconds", "When the process started, since 1970.", "gauge", self.started),
-            ("threads", "Threads.", "gauge", self.threads),
-            ("virtual_memory_bytes", "Address space in use.", "gauge", self.virtual_bytes),
-            ("resident_memory_bytes", RESIDENT, "gauge", self.resident_bytes),
-            ("open_fds", "Open descriptors.", "gauge", self.open_fds),
-            ("max_fds", "The limit of open descriptors.", "gauge", self.max_fds),
+            ("cpu_seconds_total", "CPU time of all threads. Spinning counts.", COUNTER, self.cpu_seconds),
+            ("start_time_seconds", "When the process started, since 1970.", GAUGE, self.started),
+            ("threads", "Threads.", GAUGE, self.threads),
+            ("virtual_memory_bytes", "Address space in use.", GAUGE, self.virtual_bytes),
+            ("resident_memory_bytes", RESIDENT, GAUGE, self.resident_bytes),
+            ("open_fds", "Open descriptors.", GAUGE, self.open_fds),
+            ("max_fds", "The limit of open descriptors.", GAUGE, self.max_fds),
         ]
         .map(|(name, help, kind, value)| Family::single(format!("process_{name}"), help, kind, value))
     }
