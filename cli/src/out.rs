@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 use indicatif::{ProgressBar, ProgressStyle};
 
 /// Prints a line to stdout and flushes it, so that a reader of a pipe gets it at once.
@@ -28,27 +29,10 @@ pub(crate) fn visible(text: &str) -> String {
 
 /// A Markdown table with aligned columns. The first `left` columns are text, the others numbers.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>], left: usize) -> String {
-    let width = |column: usize| {
-        let cells = rows.iter().map(|row| row[column].chars().count());
-        cells.chain([head[column].chars().count(), 3]).max().unwrap_or(3)
-    };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
-    let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let cells = cells.zip(&widths).enumerate().map(|(i, (cell, width))| {
-            let width = *width;
-            if i < left { format!(" {cell:<width$} |") } else { format!(" {cell:>width$} |") }
-        });
-        format!("|{}\n", cells.collect::<String>())
-    };
-    let mut text = line(&mut head.iter().copied());
-    let rule = |(i, width): (usize, &usize)| {
-        if i < left { format!(" {} |", "-".repeat(*width)) } else { format!(" {}: |", "-".repeat(*width - 1)) }
-    };
-    text.push_str(&format!("|{}\n", widths.iter().enumerate().map(rule).collect::<String>()));
-    for row in rows {
-        text.push_str(&line(&mut row.iter().map(String::as_str)));
-    }
-    text
+    let mut table = Table::new();
+    table.load_style(ASCII_MARKDOWN).set_header(head).add_rows(rows);
+    table.column_iter_mut().skip(left).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    format!("{table}\n")
 }
 
 /// A progress bar on stderr. Invisible if stderr is not a terminal.
@@ -125,7 +109,7 @@ mod tests {
         let text = table(&["transport", "p50 us"], &rows, 1);
         assert_eq!(
             text,
-            "| transport   | p50 us |\n| ----------- | -----: |\n| tcp         |   6.30 |\n| ucx (posix) |    1.1 |\n"
+            "| transport   | p50 us |\n|-------------|--------|\n| tcp         |   6.30 |\n| ucx (posix) |    1.1 |\n"
         );
     }
 }

@@ -8,35 +8,21 @@ use ucrpc::raw::__private::MAX_MESSAGE_SIZE;
 /// Longest time that an option accepts, seconds: a day.
 const MAX_SECONDS: f64 = 86_400.0;
 
-/// Parses the size of a message: `64`, `4k`, `1.5k`, `64KiB`, `1M`. Units are powers of 1024.
+/// Parses the size of a message: `64`, `4k`, `1.5k`, `64KiB`, `1M`. Units are powers of 1024, and a fraction of a byte is rounded.
 pub(crate) fn size(text: &str) -> Result<usize, String> {
-    const INVALID: &str = "write a number of bytes, for example 64, 4k or 1M";
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.').len();
-    let (number, unit) = text.split_at(digits);
-    let shift = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 0,
-        "k" | "kb" | "kib" => 10,
-        "m" | "mb" | "mib" => 20,
-        "g" | "gb" | "gib" => 30,
-        _ => return Err(INVALID.to_owned()),
-    };
-    let size = number.parse::<f64>().map_err(|_| INVALID.to_owned())? * f64::from(1 << shift);
-    match size {
-        size if size > MAX_MESSAGE_SIZE as f64 => {
-            Err(format!("a message can have at most {}", size_name(MAX_MESSAGE_SIZE)))
-        }
-        size if size.fract() != 0.0 => Err(INVALID.to_owned()),
-        size => Ok(size as usize),
+    match parse_size::Config::new().with_binary().parse_size(text) {
+        Ok(size) if size <= MAX_MESSAGE_SIZE as u64 => Ok(size as usize),
+        Ok(_) => Err(format!("a message can have at most {}", size_name(MAX_MESSAGE_SIZE))),
+        Err(_) => Err("write a number of bytes, for example 64, 4k or 1M".to_owned()),
     }
 }
 
-/// Parses a time: `5`, `0.5`, `5s`, `500ms`.
+/// Parses a time: `5s`, `500ms`, `2min`. A bare number such as `0.5` means seconds.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
-    let (number, unit) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1e-3),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
-    };
-    Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit).ok()
+    match text.parse() {
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => humantime::parse_duration(text).ok(),
+    }
 }
 
 /// Parses how long something is to run.
@@ -69,7 +55,7 @@ mod tests {
         assert_eq!(size("64KiB"), Ok(65_536));
         assert_eq!(size("1M"), Ok(1 << 20));
         assert_eq!(size("1.5k"), Ok(1536));
-        for bad in ["", "k", "-1", "1.5", "1.2.3", "0.3k", "4x", "99999999999999999999", "9999999G", "100G", "65M"] {
+        for bad in ["", "k", "-1", "1.2.3", "1,5k", "4x", "99999999999999999999", "9999999G", "100G", "65M"] {
             assert!(size(bad).is_err(), "{bad:?}");
         }
     }
@@ -80,6 +66,8 @@ mod tests {
         assert_eq!(rate("1.5M"), Ok(1_500_000.0));
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         assert_eq!(seconds("2s"), Ok(Duration::from_secs(2)));
+        assert_eq!(seconds("1.5min"), Ok(Duration::from_secs(90)));
+        assert_eq!(seconds("0.5ms"), Ok(Duration::from_micros(500)));
         assert_eq!(seconds("500ms"), Ok(Duration::from_millis(500)));
         for bad in ["", "k", "0", "-5", "nan", "inf"] {
             assert!(rate(bad).is_err(), "{bad:?}");

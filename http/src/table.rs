@@ -2,6 +2,8 @@
 
 use std::{fmt::Write, time::Duration};
 
+use comfy_table::{ContentLineStyle, TableStyle};
+
 use crate::units;
 
 /// Who reads a page. Scripts read the text, so its tables keep their columns, names and units.
@@ -181,17 +183,12 @@ fn aligned(names: Vec<&str>, rows: &[Vec<String>]) -> String {
         // Programs split the lines at the bars.
         row.iter().map(|cell| if cell.is_empty() { "-".to_owned() } else { cell.replace('|', " ") }).collect()
     };
-    let mut lines = vec![names.into_iter().map(str::to_owned).collect()];
-    lines.extend(rows.iter().map(cells));
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<_> = (0..lines[0].len()).map(width).collect();
-    let mut text = String::new();
-    for line in &lines {
-        let cells = line.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
-        text += cells.collect::<Vec<_>>().join(" | ").trim_end();
-        text.push('\n');
-    }
-    text
+    let bars = ContentLineStyle::none().junction('|');
+    let mut table = comfy_table::Table::new();
+    table.load_style(TableStyle::new().header_lines(bars).content_lines(bars));
+    table.set_header(names).add_rows(rows.iter().map(cells));
+    table.column_iter_mut().take(1).for_each(|first| _ = first.set_padding((0, 1)));
+    table.trim_fmt() + "\n"
 }
 
 /// Makes a text safe between tags and in quoted attributes.

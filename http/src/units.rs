@@ -4,11 +4,7 @@ use std::time::Duration;
 
 /// A number of bytes.
 pub(crate) fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_000 => format!("{bytes} B"),
-        10_000..10_000_000 => format!("{} kB", bytes / 1000),
-        _ => format!("{} MB", bytes / 1_000_000),
-    }
+    bytesize::ByteSize(bytes).display().si().to_string()
 }
 
 /// How often something happens in a second.
