@@ -24,7 +24,7 @@ impl Target {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let scheme = text.trim().split_once(':').unwrap_or_default().0.to_ascii_lowercase();
         let scheme = scheme.trim_end_matches("+https");
-        let is_cluster = CLUSTERS.contains(&scheme) || ["etcds", "consuls"].contains(&scheme);
+        let is_cluster = CLUSTERS.contains(&scheme);
         crate::measurement::address(text)
             .map(Self::Server)
             .or_else(|error| is_cluster.then(|| Self::Cluster(text.to_owned())).ok_or(error))

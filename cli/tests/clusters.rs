@@ -61,7 +61,9 @@ fn no_command_prints_a_password() {
     // This listener is no name service, and never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let host = silent.local_addr().unwrap();
-    for login in ["etcd://me:sesame@", "etcds://me:sesame@", "etcdx://me:sesame x@", "me:sesame@", "consul://sesame@"] {
+    for login in
+        ["etcd://me:sesame@", "etcd+https://me:sesame@", "etcdx://me:sesame x@", "me:sesame@", "consul://sesame@"]
+    {
         let name = &*format!("{login}{host}/store?token=sesame");
         for args in [
             &["servers", name, "--timeout", "0.2", "-vvv"][..],

@@ -89,8 +89,6 @@ impl Name {
             ("consul", has_tls) => (Kind::Consul, has_tls),
             ("nacos", has_tls) => (Kind::Nacos, has_tls),
             ("remotefile", has_tls) => (Kind::RemoteFile, has_tls),
-            ("etcds", _) => (Kind::Etcd, true),
-            ("consuls", _) => (Kind::Consul, true),
             _ => return Ok(None),
         };
         let has_host = rest.split('?').next().is_some_and(|name| name.contains(['/', ':', '@']));
@@ -176,7 +174,7 @@ mod tests {
         for (name, host, has_tls, service) in [
             ("consul://store?dc=a/b", "127.0.0.1:8500", false, "store"),
             ("consul+https://store?tls_ca=/a b", "127.0.0.1:8501", true, "store"),
-            ("ETCDS://[::1]//a%20b", "[::1]:2379", true, "/a b"),
+            ("ETCD+HTTPS://[::1]//a%20b", "[::1]:2379", true, "/a b"),
             ("nacos://a/g@@b?contextPath=/", "a:8848", false, "g@@b"),
             ("remotefile://https://a/b", "a:443", true, "b"),
         ] {

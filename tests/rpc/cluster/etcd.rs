@@ -302,7 +302,7 @@ fn real_etcd_may_want_tls(bed: &Bed) {
     let name = |query: &str| format!("etcd+https://127.0.0.1:32502/echo?{query}");
     let _a = register(&name(&keys.query()), &a.to_string(), 60 * SECOND).unwrap();
     // With a second host, each silence of the watch is a read that times out. The session must survive that.
-    let both = format!("etcds://127.0.0.1:32502,localhost:32502/echo?{}&tls_name=names.test", keys.query());
+    let both = format!("etcd+https://127.0.0.1:32502,localhost:32502/echo?{}&tls_name=names.test", keys.query());
     let channel = lazy(bed, cluster(both).unwrap());
     comes_to(&channel, "a");
     let ranges = || {

@@ -246,7 +246,7 @@ fn mistakes_in_names_do_not_tell_the_password(bed: &Bed) {
         let error = cluster(format!("etcd://me:sesame@{host}{rest}")).unwrap_err().to_string();
         assert!(error.contains("write etcd://") && !error.contains("sesame"), "{error}");
     }
-    for login in ["etcds://me:sesame", "etcdx://me:sesame x", "me:sesame", "http://me:sesame", "etcd:/me:sesame"] {
+    for login in ["etcd+https://me:sesame", "etcdx://me:sesame x", "me:sesame", "http://me:sesame", "etcd:/me:sesame"] {
         let name = format!("{login}@{host}/a");
         let errors = [
             cluster(&name)

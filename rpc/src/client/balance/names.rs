@@ -66,9 +66,7 @@ pub(super) fn parse(name: &str) -> Result<Name, ResolveError> {
             entries(&format!("{host}{}", if has_port { "" } else { usual_port })).map(Name::Hosts)
         }
         "file" => std::path::absolute(rest).map(Name::File).map_err(|_| ResolveError::new("file:// needs a path")),
-        _ if ["etcd", "etcds", "consul", "consuls", "nacos", "remotefile"]
-            .contains(&scheme.trim_end_matches("+https")) =>
-        {
+        _ if ["etcd", "consul", "nacos", "remotefile"].contains(&scheme.trim_end_matches("+https")) => {
             Err(ResolveError::new(format!("{scheme}:// needs the crate ucrpc-names: use `ucrpc_names::cluster`")))
         }
         _ => match name.parse() {
