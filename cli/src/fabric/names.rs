@@ -68,7 +68,7 @@ fn read(path: &str) -> Result<String, Failure> {
     if result.map_err(|error| failed(error.to_string()))? > MAX_LIST {
         return Err(failed(format!("the list has more than {MAX_LIST} bytes")));
     }
-    Ok(String::from_utf8_lossy_owned(bytes))
+    String::from_utf8(bytes).map_err(|_| Failure::usage(format!("{path} is not text in UTF-8: save it as UTF-8")))
 }
 
 fn typo(text: String) -> Failure {
