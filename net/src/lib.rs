@@ -48,7 +48,7 @@
 //!   or aborts loses what it had not sent, and the peer's reads fail with `ConnectionReset`. `shutdown` does not wait for
 //!   the peer, because two programs that shut down their sending side before they read would then deadlock.
 //! - A peer that does not answer for about 30 s counts as dead, and reads and writes fail with `TimedOut`. An RDMA card gives up
-//!   after about 7 s, and a peer up to version 0.1.4 after 3 s. [`TcpStream::set_keepalive`] changes that.
+//!   after about 7 s. [`TcpStream::set_keepalive`] changes that.
 //! - Over RDMA, no descriptor carries the bytes. Socket options are accepted, but [`TcpStream::try_io`] and
 //!   [`TcpStream::into_std`] fail with `Unsupported`.
 //!

@@ -10,7 +10,7 @@ const MAX_TAG: usize = 4 << 10;
 
 /// The lines of a file without its comments. `#` begins one anywhere, and Open MPI's `//` and `/* */` at the start of a word.
 pub(super) fn lines(text: &str) -> Result<Vec<&str>, String> {
-    let (mut lines, mut rest) = (Vec::new(), text.trim_start_matches('\u{feff}'));
+    let (mut lines, mut rest) = (Vec::new(), text.trim_prefix('\u{feff}'));
     while !rest.is_empty() {
         let is_comment = |at: usize| {
             (rest[at..].starts_with("//") || rest[at..].starts_with("/*"))

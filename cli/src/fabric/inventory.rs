@@ -26,7 +26,7 @@ pub(super) struct Inventory {
 pub(super) struct Port {
     pub(super) name: String,
     pub(super) state: State,
-    /// Set if the state is `Down`, unless the agent is 0.1.2.
+    /// Set if the state is `Down`.
     pub(super) lacks: Option<Lack>,
     pub(super) is_ethernet: Option<bool>,
     pub(super) subnet: Option<String>,

@@ -50,15 +50,11 @@ pub(super) fn select(all: &Hosts, list: Option<&str>) -> Hosts {
             (State::Down, Some(Lack::Link)) if is_uncabled(*index, port, like, &rails) => {
                 Some("it has no physical link on any host of this kind")
             }
-            (State::Down, None) if is_uncabled(*index, port, like, &rails) => Some(UNEXPLAINED),
             _ => None,
         });
     }
     selected
 }
-
-/// An older agent does not tell a port without a cable from one without a subnet manager.
-const UNEXPLAINED: &str = "it is not active on any host of this kind, and the agent is too old to say why";
 
 fn skip(host: &mut Inventory, reason: impl Fn(&Port) -> Option<&'static str>) {
     host.ports.retain(|port| {
@@ -88,7 +84,7 @@ fn is_surplus(host: &Inventory, port: &Port, like: &[&Inventory]) -> bool {
 
 /// A host that is the only one of its kind is compared with the others on the port's rail.
 fn is_uncabled(index: usize, port: &Port, like: &[&Inventory], rails: &[Rail]) -> bool {
-    let has_no_link = |port: &Port| port.state == State::Down && port.lacks.is_none_or(|lack| lack == Lack::Link);
+    let has_no_link = |port: &Port| port.state == State::Down && port.lacks == Some(Lack::Link);
     if like.iter().flat_map(|host| &host.ports).all(has_no_link) {
         return false;
     }
@@ -113,10 +109,6 @@ pub(super) fn findings(hosts: &Hosts) -> Vec<Finding> {
         }
 
         found.extend(host.ports.iter().filter_map(|port| Some(obstacle(port)?.host(&host.name).port(&port.name))));
-        for skipped in host.skipped.iter().filter(|skipped| skipped.reason == UNEXPLAINED) {
-            let finding = Finding::warning(Cause::PortDown, "the port is not active");
-            found.push(finding.fix("run ucrpc doctor there, or update the agent").host(&host.name).port(&skipped.port));
-        }
     }
     found
 }

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 
 use tokio::sync::mpsc;
-use ucrpc::{Code, transport::ucx_report_so_far};
+use ucrpc::transport::ucx_report_so_far;
 
 use super::session::Session;
 use crate::{
@@ -51,10 +51,7 @@ async fn set_wait(session: &Session, wait: Wait) -> Done {
 async fn describe(session: &Session) -> Description {
     let (transport, fallback_reason) = session.transport();
     let ucx = ucx_report_so_far().and_then(|report| report.library.ok()).map(|library| host::version(&library));
-    let host = session.host().await.map_err(|status| match status.code() {
-        Code::ENOMETHOD => "the server is an earlier release of ucrpc".to_owned(),
-        _ => status.message().to_owned(),
-    });
+    let host = session.host().await.map_err(|status| status.message().to_owned());
     let server_has_perftest = host.as_ref().is_ok_and(|host| host.has_perftest);
     let clip = |text: &str| text.chars().take(MAX_FACT_LENGTH).collect();
     let server =

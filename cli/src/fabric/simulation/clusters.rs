@@ -48,8 +48,6 @@ struct Cluster {
     defects: BTreeMap<End, Defect>,
     /// The value of `--ports`.
     list: Option<&'static str>,
-    /// The agents send only what those of 0.1.2 do.
-    has_old_agents: bool,
     /// The port of each host's probe, and the end that it has connected to.
     probes: RefCell<BTreeMap<usize, (usize, Option<End>)>>,
     sequence_errors: RefCell<BTreeMap<End, u64>>,
@@ -72,8 +70,6 @@ impl Cluster {
         random.shuffle(&mut cluster.hosts);
         cluster.list = (name == "oci").then_some(hosts::OCI_PORTS);
 
-        let is_plain = |port: &hosts::Port| port.role == Role::Network && port.link != Link::Plain;
-        cluster.has_old_agents = cluster.hosts.iter().flatten().all(is_plain) && random.u8(..4) == 0;
         for _ in 0..random.usize(..=2) {
             cluster.break_a_port(random);
         }
@@ -140,14 +136,13 @@ impl Cluster {
                 _ => (State::Usable, None),
             };
 
-            let is_new = !self.has_old_agents;
             inventory.ports.push(Port {
                 name: port.name.clone(),
                 state,
-                lacks: lacks.filter(|_| is_new),
-                is_ethernet: is_new.then_some(port.link != Link::InfiniBand),
+                lacks,
+                is_ethernet: Some(port.link != Link::InfiniBand),
                 subnet: port.subnet().map(|(network, prefix)| format!("{network}/{prefix}")),
-                sm_lid: (is_new && port.link == Link::InfiniBand).then(|| format!("{:#x}", port.sm_lid())),
+                sm_lid: (port.link == Link::InfiniBand).then(|| format!("{:#x}", port.sm_lid())),
                 mtu: matches!(port.link, Link::Roce { .. }).then_some(9000),
                 rate_gbit_s: Some(port.gbit_s.into()),
             });
