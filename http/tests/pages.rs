@@ -304,14 +304,18 @@ fn promtool_finds_no_fault_in_the_metrics() {
     let server = start();
     let channel = Channel::builder(server.address()).connect_lazy().unwrap();
     say(&channel, "hello").unwrap();
-    let metrics = get(&server, "/metrics");
-    let (_, body) = metrics.split_once("\r\n\r\n").unwrap();
-    let mut promtool = Command::new("promtool");
-    let mut promtool =
-        promtool.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    promtool.stdin.take().unwrap().write_all(body.as_bytes()).unwrap();
-    let output = promtool.wait_with_output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    // promtool exits with 3 if it can parse a page and dislikes its names, and with 1 if it cannot parse it.
+    for (path, code) in [("/metrics", 0), ("/brpc_metrics", 3)] {
+        let metrics = get(&server, path);
+        let (_, body) = metrics.split_once("\r\n\r\n").unwrap();
+        assert_eq!(body.contains("{quantile=\"avg\"}"), code == 3, "{body}");
+        let mut promtool = Command::new("promtool");
+        let mut promtool =
+            promtool.args(["check", "metrics"]).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        promtool.stdin.take().unwrap().write_all(body.as_bytes()).unwrap();
+        let output = promtool.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stderr));
+    }
 }
 
 #[test]

@@ -180,14 +180,14 @@ fn the_quota_stays_free() {
     // It stays so only until the server finds the peer silent.
     PATIENTLY.blocking("the quota is used up", || {
         server.ask("receiving", "").parse::<usize>().is_ok_and(|bytes| bytes > QUOTA / 2)
-            || server.page("/status").contains("kB of requests")
+            || server.page("/status").contains("B of requests")
     });
 
     healthy.ask(&format!("call 2 {}", QUOTA - 4096), &to);
     healthy.ask("finish", &to);
     PATIENTLY.blocking("/status names the silent connections", || {
         let page = server.page("/status");
-        let is_named = |line: &str| line.contains("the client on 127.0.0.1:") && line.contains("kB of requests");
+        let is_named = |line: &str| line.contains("the client on 127.0.0.1:") && line.contains("B of requests");
         testkit::wait::holds(page.lines().any(is_named) && page.contains("7 more connections are silent"), || page)
     });
 

@@ -26,9 +26,9 @@ pub(super) async fn resolve(name: &str, key: &ClusterKey, timeout: Duration) -> 
     let servers = match name.trim().split_once("://") {
         Some(("file", path)) => {
             let text = read(path)?;
-            written(hostfile::lines(&text).map_err(typo)?.into_iter())?
+            written(path, hostfile::lines(&text).map_err(|error| typo(path, &error))?.into_iter())?
         }
-        Some(("list", list)) => written(hostfile::items(list))?,
+        Some(("list", list)) => written("the list of agents", hostfile::items(list))?,
         _ => look_up(name, timeout).await?,
     };
 
@@ -71,16 +71,17 @@ fn read(path: &str) -> Result<String, Failure> {
     String::from_utf8(bytes).map_err(|_| Failure::usage(format!("{path} is not text in UTF-8: save it as UTF-8")))
 }
 
-fn typo(text: String) -> Failure {
-    Failure::usage(format!("the list of agents has a typo: {text}")).hint(HINT)
+fn typo(list: &str, text: &str) -> Failure {
+    Failure::usage(format!("{list} has a typo: {text}")).hint(HINT)
 }
 
-fn written<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<Endpoint>, Failure> {
+/// Reads the `lines` that a person wrote. Errors call them `list`.
+fn written<'a>(list: &str, lines: impl Iterator<Item = &'a str>) -> Result<Vec<Endpoint>, Failure> {
     // MPI's files repeat a host for each process.
     let mut entries = BTreeSet::new();
     for line in lines {
-        for entry in hostfile::entries(line, PORT).map_err(typo)? {
-            entry.parse::<Endpoint>().map_err(|error| typo(format!("{}: {error}", line.trim())))?;
+        for entry in hostfile::entries(line, PORT).map_err(|error| typo(list, &error))? {
+            entry.parse::<Endpoint>().map_err(|error| typo(list, &format!("{}: {error}", line.trim())))?;
             entries.insert(entry);
         }
         if entries.len() > MAX_SERVERS {
@@ -93,7 +94,7 @@ fn written<'a>(lines: impl Iterator<Item = &'a str>) -> Result<Vec<Endpoint>, Fa
     }
 
     let mut servers =
-        parse_list(Vec::from_iter(entries).join("\n").as_bytes()).map_err(|error| typo(error.to_string()))?;
+        parse_list(Vec::from_iter(entries).join("\n").as_bytes()).map_err(|error| typo(list, &error.to_string()))?;
     servers.retain(|server| server.weight > 0);
     Ok(servers)
 }
