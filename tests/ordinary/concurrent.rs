@@ -32,7 +32,7 @@ pub const CASES: &[Case] = cases![
     a_call_that_a_worker_found_expired_frees_its_place_while_all_workers_block: &[CONCURRENT_TCP],
     a_flood_of_a_limited_method_gets_no_other_refused: &[CONCURRENT_TCP],
     calls_wait_for_a_place_that_a_working_handler_has: CONCURRENT,
-    a_large_request_that_waits_for_memory_is_not_passed_for_ever: &[CONCURRENT_TCP],
+    a_large_request_that_waits_for_memory_holds_up_no_call_that_fits: &[CONCURRENT_TCP],
     a_limited_method_holds_up_no_other: &[CONCURRENT_TCP],
     a_flood_of_calls_without_a_place_meets_backpressure: &[CONCURRENT_TCP, CONCURRENT_SHM],
     compressed_requests_wait_for_memory: &[CONCURRENT_TCP],

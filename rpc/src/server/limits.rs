@@ -6,13 +6,19 @@
 
 mod counter;
 mod permits;
+mod queue;
 mod sync;
 
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::mem::DropGuard;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::Poll;
 
 pub(crate) use self::permits::Load;
 use self::permits::Permits;
+use self::queue::Queue;
 use crate::service::MethodId;
 use crate::shard::{SHARDS, Shard, ShardedCounter};
 use crate::{Code, Status};
@@ -38,14 +44,8 @@ pub(crate) struct Admission {
     awaiting: ShardedCounter,
     /// The `Load` of the calls that wait for a place.
     queued: AtomicU64,
-    /// Keeps those in order whose methods have no limit. The first one holds it, so few tasks wait for permits, however many calls do.
-    queue: tokio::sync::Mutex<()>,
-    /// The bytes that one waiting call has reserved, or 0. Calls that lack bytes get the reservation in the order of this lock.
-    reserved: AtomicU64,
-    reserving: tokio::sync::Mutex<()>,
-    /// The bytes of the running calls that were admitted during a reservation. They must leave room for it, so the waiting call fits
-    /// at the latest when the calls before it have ended. Small calls go on meanwhile, which those may be waiting for.
-    passing: AtomicU64,
+    /// The waiting calls of methods that have no limit.
+    queue: Queue,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
     /// The places of the limited methods in `limits`.
@@ -59,7 +59,7 @@ struct MethodLimit {
     max: usize,
     running: AtomicUsize,
     awaiting: AtomicUsize,
-    queue: tokio::sync::Mutex<()>,
+    queue: Queue,
 }
 
 impl Default for Admission {
@@ -70,10 +70,7 @@ impl Default for Admission {
             permits: Permits::default(),
             awaiting: ShardedCounter::default(),
             queued: AtomicU64::new(0),
-            queue: tokio::sync::Mutex::default(),
-            reserved: AtomicU64::new(0),
-            reserving: tokio::sync::Mutex::default(),
-            passing: AtomicU64::new(0),
+            queue: Queue::default(),
             unread: AtomicU64::new(0),
             methods: HashMap::new(),
             limits: Vec::new(),
@@ -89,23 +86,12 @@ pub(crate) struct Taken {
     shard: Shard,
     bytes: u64,
     is_awaiting: bool,
-    /// Its bytes count in [`Admission::passing`].
-    is_passing: bool,
-}
-
-/// Ends a reservation when it is dropped.
-struct Reservation<'a>(&'a AtomicU64);
-
-impl Drop for Reservation<'_> {
-    fn drop(&mut self) {
-        self.0.store(0, Ordering::Relaxed);
-    }
 }
 
 impl Taken {
     #[inline(always)]
     fn new(method: Option<u32>, bytes: usize) -> Self {
-        Self { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false, is_passing: false }
+        Self { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false }
     }
 
     #[inline]
@@ -158,19 +144,6 @@ impl Admission {
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
     pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
-        let reserved = self.reserved.load(Ordering::Relaxed);
-        if reserved == 0 {
-            return self.take(service, method, bytes);
-        }
-
-        let add = |passing| Some(passing + bytes as u64).filter(|sum| sum + reserved <= self.max_bytes);
-        self.passing.try_update(Ordering::Relaxed, Ordering::Relaxed, add).map_err(|_| Exceeded::Bytes)?;
-        let taken = self.take(service, method, bytes).map(|taken| Taken { is_passing: true, ..taken });
-        taken.inspect_err(|_| _ = self.passing.fetch_sub(bytes as u64, Ordering::Relaxed))
-    }
-
-    /// As [`Self::enter`], without regard to a reservation.
-    fn take(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
         let taken = Taken::new(self.place_of(service, method), bytes);
         self.permits.take(taken.through(), taken.load(), self.limit()).map_err(|load| self.exceeded_by(load))?;
         match self.limit_at(taken.method) {
@@ -182,7 +155,7 @@ impl Admission {
         }
     }
 
-    /// As [`Self::enter`], if no method has a limit and this thread's shard has the permits. A call that waits has closed the shards.
+    /// As [`Self::enter`], if no method has a limit and this thread's shard has the permits.
     #[inline(always)]
     pub(crate) fn enter_at_once(&self, bytes: usize) -> Option<Taken> {
         let taken = Taken::new(None, bytes);
@@ -207,9 +180,6 @@ impl Admission {
         }
         if taken.is_awaiting {
             self.awaiting.sub(taken.shard, taken.load().word());
-        }
-        if taken.is_passing {
-            self.passing.fetch_sub(taken.bytes, Ordering::Relaxed);
         }
         self.permits.give(taken.through(), taken.load());
     }
@@ -241,22 +211,44 @@ impl Admission {
     /// As [`Self::enter`], but waits for as long as [`Self::may_wait`] allows it.
     pub(crate) async fn wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
         let limit = self.limit_at(self.place_of(service, method));
-        let _first = limit.map_or(&self.queue, |limit| &limit.queue).lock().await;
-        // An `enter` that fails at the method's limit returns its permits, which wakes this waiter.
+        let queue = limit.map_or(&self.queue, |limit| &limit.queue);
+        // An `enter` that fails at the method's limit returns its permits, which would wake the oldest call again.
         let has_room = || limit.is_none_or(|limit| limit.running.load(Ordering::Relaxed) < limit.max);
-        let refusal = || self.may_wait(service, method, bytes).err().map(Err);
-        let until_bytes_lack = || match has_room().then(|| self.enter(service, method, bytes))? {
-            Err(Exceeded::Bytes) => Some(Ok(None)),
-            entered => entered.ok().map(|taken| Ok(Some(taken))),
-        };
-        if let Some(taken) = self.permits.until(|| refusal().map(|it| it.map(Some)).or_else(until_bytes_lack)).await? {
-            return Ok(taken);
-        }
+        let enter = || has_room().then(|| self.enter(service, method, bytes));
 
-        let (_reserving, _reservation) = (self.reserving.lock().await, Reservation(&self.reserved));
-        self.reserved.store(bytes as u64, Ordering::Relaxed);
-        let attempt = || has_room().then(|| self.take(service, method, bytes))?.ok().map(Ok);
-        self.permits.until(|| refusal().or_else(attempt)).await
+        // The smallest call may change when this one comes or goes, so the oldest has to look again.
+        let wake_oldest = || self.permits.give(None, Load::default());
+        let _leaving = DropGuard::new((), |()| wake_oldest());
+        let waiter = queue.join(bytes);
+        wake_oldest();
+
+        let mut as_oldest = pin!(async {
+            let _oldest = queue.oldest.lock().await;
+            let attempt = || {
+                if let Err(exceeded) = self.may_wait(service, method, bytes) {
+                    return Some(Err(exceeded));
+                }
+                let entered = enter()?;
+                if matches!(entered, Err(Exceeded::Bytes)) {
+                    queue.let_smallest_try();
+                }
+                entered.ok().map(Ok)
+            };
+            self.permits.until(attempt).await
+        });
+        let mut as_smallest = pin!(async {
+            loop {
+                waiter.may_pass.notified().await;
+                if let Some(Ok(taken)) = enter() {
+                    return Ok(taken);
+                }
+            }
+        });
+        poll_fn(|cx| match as_oldest.as_mut().poll(cx) {
+            Poll::Pending => as_smallest.as_mut().poll(cx),
+            ready => ready,
+        })
+        .await
     }
 
     /// Counts a call that waits for a place, until [`Self::dequeue`]. Returns the limit of such calls that it exceeds, if any.
@@ -342,8 +334,7 @@ fn too_many(what: &str, setting: &str, max: usize) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
+    use std::task::{Context, Waker};
 
     use super::*;
 
@@ -393,32 +384,39 @@ mod tests {
         assert_eq!((admission.running().calls, admission.may_wait("limited", METHOD, 0)), (0, Ok(())));
     }
 
+    /// The outer call waits for its nested ones, and the large call for the bytes of the outer one.
     #[test]
-    fn later_calls_pass_a_waiting_one_only_as_far_as_they_leave_room_for_it() {
+    fn a_waiting_call_holds_up_no_nested_call_that_fits() {
         for service in ["limited", "other"] {
-            let mut admission = Admission { max_bytes: 100, ..Admission::default() };
-            admission.limit_method("limited", METHOD, 1);
+            let mut admission = Admission { max_bytes: 64, ..Admission::default() };
+            admission.limit_method("limited", METHOD, 10);
             let (enter, cx) =
-                (|bytes| admission.enter("other", METHOD, bytes), &mut Context::from_waker(Waker::noop()));
-            let older = enter(30).unwrap();
-            let mut large = Box::pin(admission.wait(service, METHOD, 80));
+                (|bytes| admission.enter(service, METHOD, bytes), &mut Context::from_waker(Waker::noop()));
+            let outer = enter(20).unwrap();
+            let mut large = Box::pin(admission.wait(service, METHOD, 48));
             assert!(large.as_mut().poll(cx).is_pending());
-
             admission.leave(&enter(20).unwrap());
-            let passing = enter(15).unwrap();
-            assert_eq!(enter(10).unwrap_err(), Exceeded::Bytes);
-            let mut small = pin!(admission.wait("other", METHOD, 10));
-            assert!(small.as_mut().poll(cx).is_pending());
-            admission.leave(&older);
-            assert!(small.as_mut().poll(cx).is_pending());
-            let Poll::Ready(Ok(large)) = large.as_mut().poll(cx) else { panic!("the call before it has ended") };
 
-            admission.leave(&passing);
-            let Poll::Ready(Ok(small)) = small.poll(cx) else { panic!("it fits") };
-            // A waiter that gives up ends its reservation.
-            assert!(pin!(admission.wait("other", METHOD, 100)).poll(cx).is_pending());
-            [enter(10).unwrap(), large, small].iter().for_each(|taken| admission.leave(taken));
-            assert_eq!((admission.running(), admission.passing.load(Ordering::Relaxed)), (Load::default(), 0));
+            // These do not fit at first, so they wait behind the large one.
+            let unrelated = enter(30).unwrap();
+            let mut nested = [21, 20].map(|bytes| Box::pin(admission.wait(service, METHOD, bytes)));
+            assert!(nested.iter_mut().all(|call| call.as_mut().poll(cx).is_pending()));
+            assert!(large.as_mut().poll(cx).is_pending());
+            admission.leave(&unrelated);
+            for mut call in nested.into_iter().rev() {
+                assert!(large.as_mut().poll(cx).is_pending());
+                let Poll::Ready(Ok(taken)) = call.as_mut().poll(cx) else { panic!("it fits") };
+                admission.leave(&taken);
+            }
+
+            // A smaller call does not pass one that fits.
+            let mut later = pin!(admission.wait(service, METHOD, 47));
+            assert!(later.as_mut().poll(cx).is_pending());
+            admission.leave(&outer);
+            assert!(later.as_mut().poll(cx).is_pending());
+            let Poll::Ready(Ok(large)) = large.as_mut().poll(cx) else { panic!("the outer call has ended") };
+            admission.leave(&large);
+            assert_eq!(admission.running(), Load::default());
         }
     }
 

@@ -33,7 +33,8 @@ pub async fn calls_wait_for_a_place_that_a_working_handler_has(over: &'static Ov
     }
 }
 
-pub async fn a_large_request_that_waits_for_memory_is_not_passed_for_ever(over: &'static Over) {
+/// The first handler may be waiting for the third call, as the head of a chain of replicas does.
+pub async fn a_large_request_that_waits_for_memory_holds_up_no_call_that_fits(over: &'static Over) {
     let scene = PoolServer::with(over, |server| server.max_running_bytes(10_000)).await;
     let sized = |len, step| EchoRequest { payload: vec![0; len].into(), ..request(step, 0) };
     let mut calls = vec![scene.start(sized(3000, Block))];
@@ -41,11 +42,7 @@ pub async fn a_large_request_that_waits_for_memory_is_not_passed_for_ever(over: 
     calls.push(scene.start(sized(8000, Work)));
     until("the large one waits", || scene.server.stats().queued == 1).await;
 
-    // A small call leaves room for the large one, and one of 3,000 bytes does not.
-    scene.call_other_method().await;
-    calls.push(scene.start(sized(3000, Block)));
-    // A call that has a place and waits for a worker counts as queued too, but also as running.
-    until("the third call waits", || Some(scene.server.stats()).filter(|it| (it.queued, it.running) == (2, 1))).await;
+    scene.start(sized(3000, Work)).await.unwrap().unwrap();
     scene.finish(calls).await;
 }
 
