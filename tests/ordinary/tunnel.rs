@@ -36,6 +36,7 @@ pub const CASES: &[Case] = cases![
     a_task_that_blocks_its_worker_does_not_stop_a_spinning_server: &[SPINNING_TCP, SPINNING_SHM],
     paced_streams_of_a_server_do_not_wake_its_thread: SPINNING,
     a_batch_leaves_although_its_worker_blocks: SPINNING,
+    the_buffers_of_a_batch_may_block_in_their_destructors: SPINNING,
 ];
 
 static DESCRIPTOR: ServiceDescriptor = ServiceDescriptor {
@@ -447,5 +448,47 @@ async fn a_batch_leaves_although_its_worker_blocks(over: &'static Over) {
         paced.send_batch(number, number % 2 == 1).await;
     }
     paced.wakes();
+    paced.runtime.shutdown_background();
+}
+
+/// A buffer that returns to its pool. It waits for the pool's lock as tokio asks a task to.
+struct Pooled(Vec<u8>, Arc<std::sync::Mutex<Vec<Vec<u8>>>>);
+
+impl AsRef<[u8]> for Pooled {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Pooled {
+    fn drop(&mut self) {
+        tokio::task::block_in_place(|| self.1.lock().unwrap().push(std::mem::take(&mut self.0)));
+    }
+}
+
+/// Inside one of tokio's deferred wakers, `block_in_place` panics. The sender's own `block_in_place` runs those wakers while it has the lock.
+async fn the_buffers_of_a_batch_may_block_in_their_destructors(over: &'static Over) {
+    const LEN: usize = 20 << 10;
+    let (mut paced, pool) = (Paced::open(over).await, Arc::<std::sync::Mutex<Vec<Vec<u8>>>>::default());
+    for number in 0..10 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        let (mut served, of_task) = (std::mem::take(&mut paced.served), pool.clone());
+        let sending = paced.runtime.spawn(async move {
+            for stream in &mut served {
+                stream.send(Bytes::from_owner(Pooled(vec![number; LEN], of_task.clone()))).await.unwrap();
+            }
+            if number % 2 == 1 {
+                let _refilling = of_task.lock().unwrap();
+                tokio::task::block_in_place(|| ());
+            }
+            served
+        });
+
+        for stream in &mut paced.clients {
+            assert!(stream.next().await.unwrap().unwrap() == vec![number; LEN]);
+        }
+        paced.served = sending.await.unwrap();
+    }
+    until("all buffers have returned", || pool.lock().unwrap().len() == 80).await;
     paced.runtime.shutdown_background();
 }

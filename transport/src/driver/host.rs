@@ -29,6 +29,8 @@ struct Host {
     input: Input,
     /// How long it may spin without yielding.
     spin: Option<Duration>,
+    /// Input may have come since its last run of the loop, or that run has left work.
+    must_run: bool,
 }
 
 /// See [`crate::Dispatcher::host`].
@@ -45,16 +47,22 @@ pub(crate) fn host(
     })));
     let poller = hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher has stopped"))?;
     let input = poller.and_then(Input::new).map_err(|e| Error::from_io("watching the dispatcher with tokio", &e))?;
-    let mut host = Host { dispatcher, handover, input, spin };
+    let mut host = Host { dispatcher, handover, input, spin, must_run: true };
     Ok(poll_fn(move |cx| host.poll(cx)))
 }
 
 impl Host {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // Clear the readiness before taking the edges. An edge that arrives later sets it again.
-        if self.input.poll_end(cx).is_ready() {
-            return Poll::Ready(());
+        let Some(has_input) = self.input.take_readiness(cx) else { return Poll::Ready(()) };
+        self.must_run |= has_input;
+        if !self.must_run
+            && borrow::may_run(&self.dispatcher)
+            && self.handover.visit_armed(|lent| lent.write_batch()) == Some(true)
+        {
+            return Poll::Pending;
         }
+
         // This comes before the attempt, because the thread may fall asleep right after that has failed.
         let (handover, waiting) = (&self.handover, &self.handover.signals().waiting_host);
         waiting.register(cx.waker());
@@ -72,6 +80,7 @@ impl Host {
             hosted
         });
 
+        self.must_run = hosted != Some(Hosted::Waits);
         if hosted == Some(Hosted::Spins) {
             self.input.ignore();
             // After a request, its handler, its answer and this task run in a row. tokio wakes another worker for a longer row.

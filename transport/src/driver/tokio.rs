@@ -81,12 +81,15 @@ impl Input {
         }
     }
 
-    /// Forgets the input so far, and lets the next one wake this task. It is ready when the runtime ends.
-    pub(super) fn poll_end(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(watched) = &self.watched else { return Poll::Pending };
-        while let Ok(mut ready) = std::task::ready!(watched.poll_read_ready(cx)) {
-            ready.clear_ready();
+    /// Forgets the input so far, and lets the next one wake this task. Returns whether there may have been any, or `None` when the
+    /// runtime ends.
+    pub(super) fn take_readiness(&self, cx: &mut Context<'_>) -> Option<bool> {
+        let Some(watched) = &self.watched else { return Some(true) };
+        let mut was_ready = false;
+        while let Poll::Ready(ready) = watched.poll_read_ready(cx) {
+            ready.ok()?.clear_ready();
+            was_ready = true;
         }
-        Poll::Ready(())
+        Some(was_ready)
     }
 }

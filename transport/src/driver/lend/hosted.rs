@@ -5,7 +5,8 @@
 //! lease ends, and the thread wakes the host on another worker.
 //!
 //! Tasks that send while the host waits, such as those of paced streams, wake neither it nor the thread. The first one borrows the loop,
-//! and its worker writes all their frames when it has run them. If that worker blocks, the lease ends, and the thread writes them.
+//! and when its worker has run them all, the host writes their frames. If that worker blocks, the lease ends, and the thread writes them.
+//! The pass that ends the batch must not write it, because it runs inside a waker, and a write runs the destructors of the application's buffers.
 
 use std::{
     cell::RefCell,
@@ -30,8 +31,7 @@ use crate::{
 /// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
 const HOST_TURNS: usize = 3;
 
-/// How often a worker writes a batch before it leaves the rest to the thread. Another worker may queue more frames during each write,
-/// and must not keep this one from its own tasks.
+/// How often the host writes a batch before it runs the loop as for any other work. Another worker may queue more frames during each write.
 const BATCH_WRITES: usize = 3;
 
 /// Tasks are slow if they keep the host from its worker for so many budgets.
@@ -99,13 +99,19 @@ impl Lent {
         if is_armed || self.host_state == HostState::Waiting { Hosted::Waits } else { Hosted::Spins }
     }
 
-    /// Writes the batch that tasks have collected, and arms the loop. Returns false if there is other work, or the host runs the loop.
-    pub(super) fn give_back_to_host(&mut self) -> bool {
-        if self.host_state != HostState::Waiting {
+    /// Has the host write what tasks have collected, and arm the loop. Returns false if the host does not wait, so the thread must do that.
+    pub(super) fn give_back_to_host(&self) -> bool {
+        let waiting = self.host.as_ref().filter(|_| self.host_state == HostState::Waiting);
+        waiting.inspect(|host| host.wake_by_ref()).is_some()
+    }
+
+    /// Writes the batch that tasks have collected, and arms the loop. Returns false if the host has to run the loop.
+    pub(crate) fn write_batch(&mut self) -> bool {
+        if self.host.is_none() || self.host_state != HostState::Waiting {
             return false;
         }
         let Some(asleep) = (0..BATCH_WRITES).find_map(|_| self.write_and_arm()) else { return false };
-        log!(trace, dispatcher = self.shared.id, "a worker has written the frames of its tasks");
+        log!(trace, dispatcher = self.shared.id, "the host has written the frames of other tasks");
 
         // The end of the lease would wake the thread, which is necessary only if a new timer is due before its sleep ends.
         let now = self.core.borrow().io.now;
