@@ -9,5 +9,5 @@ pub(crate) use checksum::verify_checksum;
 pub use compress::CompressType;
 pub(crate) use compress::DecompressError;
 
-/// The default limit for a decompressed message: 64 MiB, the same as for a whole frame.
+/// The default limit for a decompressed message: 64 MiB.
 pub(crate) const MAX_MESSAGE_SIZE: usize = 64 << 20;

@@ -328,7 +328,7 @@ fn bad_frames_are_refused_with_their_reason() {
     let bad = |frame: &str| parse(&hex(frame), &LIMITS).unwrap_err();
     assert_eq!(bad("'GET '"), WireError::Magic { found: *b"GET " });
     assert_eq!(bad("'PX'"), WireError::Magic { found: *b"PX\0\0" });
-    let claim = WireError::BodyTooLarge { size: u32::MAX, limit: 64 << 20 };
+    let claim = WireError::BodyTooLarge { size: u32::MAX, limit: (64 << 20) + (64 << 10) };
     assert_eq!(bad("'PRPC' ffffffff 00000001"), claim);
     assert_eq!(bad("'STRM' ffffffff ffffffff"), claim);
     assert_eq!(bad("'PRPC' 00000001 00000002"), WireError::MetaExceedsBody { meta: 2, body: 1 });

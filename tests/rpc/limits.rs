@@ -142,7 +142,11 @@ fn one_setting_allows_long_messages(bed: &Bed) {
     let both = client(bed.channel(&raised).max_message(long + 100));
     assert!(echo(&both).unwrap().payload == payload);
     refused(echo(&client(bed.channel(&usual).max_message(long + 100))), Code::EMSGSIZE, "max_message");
-    refused(echo(&client(bed.channel(&raised))), Code::EREQUEST, "sender's limit of 67108864: raise its max_message");
+    refused(echo(&client(bed.channel(&raised))), Code::EREQUEST, "sender's limit of 67174400: raise its max_message");
+
+    let chunk = payload.slice(..64 << 20);
+    let response = client(bed.channel(&usual)).echo(request("chunk".into())).attachment(chunk.clone());
+    assert!(response.blocking().unwrap().attachment() == &chunk, "the default admits 64 MiB in both directions");
 }
 
 /// On `ucx+cm://`, neither side knows the other's limits.

@@ -185,8 +185,8 @@ const CASES: &[Case] = &[
         server: &[("UCX_TLS", "sysv")],
         client: &[("UCX_TLS", "sysv"), ("UCX_SYSV_SEG_SIZE", "4k")],
         listen: "",
-        client_says: ("SettingsMismatch", "SYSV_SEG_SIZE=4k"),
-        server_says: ("SettingsMismatch", "SYSV_SEG_SIZE=4k"),
+        client_says: ("SettingsMismatch", "SYSV_SEG_SIZE=4K"),
+        server_says: ("SettingsMismatch", "SYSV_SEG_SIZE=4K"),
     },
 ];
 
@@ -256,7 +256,7 @@ fn segments_differ(env: Env<'_>) -> Outcome {
     for (server, client) in [(&large, &small), (&small, &large)] {
         let (mut server, mut client) = (Peer::start("server", server), Peer::start("client", client));
         let address = server.listen("auto://127.0.0.1:0 mode=echo");
-        let says = ("SettingsMismatch", "TCP_RX_SEG_SIZE=256k");
+        let says = ("SettingsMismatch", "TCP_RX_SEG_SIZE=256K");
         check_fallback(&mut server, &mut client, &address, says, says);
         check_demand(&mut server, &mut client, &address, says.0);
         finish(server, client);

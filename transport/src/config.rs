@@ -175,7 +175,7 @@ pub struct ConnectionConfig {
     pub connect_timeout: Duration,
     /// How long UCX may take to prove that its path works, before `auto://` falls back to TCP. Part of
     /// `connect_timeout`. Default: 2 s. Over RDMA, `auto://` allows this for each of the three steps that prove a path. The time in
-    /// which the server does not answer on the socket either does not count, unless it is of version 0.1.2 or older.
+    /// which the server does not answer on the socket either does not count.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
     ///

@@ -13,7 +13,7 @@ unsafe extern "C" {
     static mut environ: *mut *mut c_char;
 }
 
-/// The lists that were made here. Each ends with a null pointer. A process makes at most three.
+/// The lists that were made here. Each ends with a null pointer. A process makes at most two.
 static LISTS: Mutex<Vec<Vec<AtomicPtr<c_char>>>> = Mutex::new(Vec::new());
 
 /// Adds the variables of `add` that are not set, and removes those that `remove` names.

@@ -42,6 +42,7 @@
 //!
 //! - The first call of [`load`] changes the environment, in a way that is safe while other threads read it. Child
 //!   processes inherit the settings, and there they look like the user's.
+//! - The defaults that `ucp_config_modify` can set stay out of it. The caller applies [`Ucx::defaults_to_modify`] to each context.
 //! - `UCX_MEM_EVENTS=n` is set only while the library loads. On a machine with an RDMA or GPU device, and with UCX 1.16 to 1.21,
 //!   the first context that has a registration cache installs the memory hooks.
 //! - If UCX can't be loaded, the environment is restored.
@@ -94,5 +95,5 @@ pub use bindings::*;
 pub use build_info::BuildInfo;
 pub use error::{Attempt, LoadError};
 pub use inline::*;
-pub use loader::{Ucx, load, load_for_own_contexts};
+pub use loader::{Ucx, load};
 pub use settings::{Effect, Setting, Source, our_default};

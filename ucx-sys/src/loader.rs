@@ -12,7 +12,7 @@ use libloading::os::unix::Library;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Once, OnceLock};
+use std::sync::OnceLock;
 
 /// The environment variable that selects the library.
 const LIBRARY_VARIABLE: &str = "UCRPC_UCX_LIBRARY";
@@ -60,6 +60,8 @@ impl std::fmt::Debug for Ucx {
 /// variable may contain the path of a libucp (with libuct, libucs and libucm in the same folder), the path of that
 /// folder, or `none`.
 ///
+/// The defaults that `ucp_config_modify` can set stay out of the environment. Apply [`Ucx::defaults_to_modify`] to each context.
+///
 /// # Errors
 ///
 /// [`LoadError`]: UCX is switched off, not found, too old, not valid, or in conflict with another UCX in the process.
@@ -70,16 +72,6 @@ impl std::fmt::Debug for Ucx {
 /// the environment and runs UCX's constructors. Other threads may read the environment meanwhile, also from C. If one of
 /// them sets a variable at the same moment, that change may be lost. Child processes inherit the variables.
 pub fn load() -> Result<&'static Ucx, &'static LoadError> {
-    static EXPORTED: Once = Once::new();
-    let ucx = load_for_own_contexts()?;
-    EXPORTED.call_once(|| environment::change(&ucx.modifiable, &[]));
-    Ok(ucx)
-}
-
-/// Like [`load`], but keeps the defaults out of the environment that `ucp_config_modify` can set. The caller applies
-/// [`Ucx::defaults_to_modify`] to each of its contexts.
-#[doc(hidden)]
-pub fn load_for_own_contexts() -> Result<&'static Ucx, &'static LoadError> {
     static UCX: OnceLock<Result<Ucx, LoadError>> = OnceLock::new();
     UCX.get_or_init(load_once).as_ref()
 }
@@ -312,7 +304,6 @@ impl Ucx {
 
     /// The names and values of our defaults that are not in the environment. `ucp_config_modify` takes the names without
     /// `UCX_`.
-    #[doc(hidden)]
     pub fn defaults_to_modify(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         self.modifiable.iter().copied().filter(|(name, _)| std::env::var_os(name).is_none())
     }

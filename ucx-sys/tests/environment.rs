@@ -24,16 +24,11 @@ fn a_reader_of_the_old_environment_is_not_disturbed() {
     let list = unsafe { environ };
     let before = entries(list);
 
-    let ucx = ucx_sys::load_for_own_contexts().expect("UCX is installed");
+    let ucx = ucx_sys::load().expect("UCX is installed");
     assert_eq!(std::env::var("UCX_HANDLE_ERRORS").as_deref(), Ok("none"));
     assert_eq!(std::env::var_os("UCX_MEM_EVENTS"), None, "another copy of UCX would get no hooks");
     assert!(ucx.defaults_to_modify().any(|(name, _)| name == "UCX_KEEPALIVE_INTERVAL"));
     assert!(ucx.defaults_to_modify().all(|(name, _)| std::env::var_os(name).is_none()));
-
-    // Callers of `load` make contexts without knowing of our defaults.
-    ucx_sys::load().expect("UCX is installed");
-    assert!(std::env::var_os("UCX_KEEPALIVE_INTERVAL").is_some());
-    assert_eq!(ucx.defaults_to_modify().count(), 0);
     assert_eq!(entries(list), before);
 
     // libc's own functions go on working with the new list.

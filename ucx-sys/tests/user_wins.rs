@@ -24,7 +24,7 @@ fn settings_of_the_user_take_precedence() {
         assert_eq!(std::env::var(name).as_deref(), Ok(value));
     }
     assert!(std::env::var_os("UCX_MM_ERROR_HANDLING").is_none());
-    assert_eq!(std::env::var("UCX_KEEPALIVE_INTERVAL").as_deref(), Ok("1s"));
+    assert!(ucx.defaults_to_modify().any(|default| default == ("UCX_KEEPALIVE_INTERVAL", "1s")));
     let alias = ucx.effective_defaults().iter().find(|setting| setting.name == "UCX_SYSV_ERROR_HANDLING");
     assert_eq!(alias.map(|setting| setting.source), Some(Source::User));
     if cfg!(not(feature = "link")) {

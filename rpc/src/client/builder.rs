@@ -333,7 +333,7 @@ impl ChannelBuilder {
     /// reach a host that has replaced a lost one. A cluster sends new calls to its other servers. If it moves a
     /// [repeatable](super::Call::repeatable) call that was sent, everything else on that connection fails.
     ///
-    /// The server needs no setting. One that has set a keepalive or is older than 0.1.5 does not wait, and nor does `ucx+cm://`.
+    /// The server needs no setting. One that has set a keepalive does not wait, and nor does `ucx+cm://`.
     ///
     /// # When only RDMA fails
     ///

@@ -45,7 +45,7 @@ pub(super) fn are_possible(main: &Sender) -> bool {
 pub(super) struct Flows {
     is_of_server: bool,
     pub(super) growth: Growth,
-    /// How many this side has last asked for, and the same for the peer. A peer that never says is of an older release.
+    /// How many this side has last asked for, and the same for the peer. A peer that allows no flows never says.
     pub(super) told: Option<usize>,
     pub(super) heard: Option<usize>,
     pub(super) is_peer_ordered: bool,
@@ -83,7 +83,7 @@ impl Flows {
 
     /// Returns true if this side measures its rate, and tells the peer what it wants.
     ///
-    /// A client waits for the server's message, because an older server would count the client's as an invalid frame. A server does not
+    /// A client waits for the server's message, because a server that allows no flows sends none. A server does not
     /// wait for the answer, which takes as long as its queue.
     pub(super) fn are_active(&self) -> bool {
         self.is_of_server || self.are_agreed()

@@ -4,7 +4,7 @@
 //!
 //! - A message takes *credit* from its connection. The reader refunds that while it has room: within the connection's window, or
 //!   else within a budget that connections share.
-//! - A stream may exceed its *narrow* window, which is the one of release 0.1.3, only while the connection is within its window. So
+//! - A stream may exceed its *narrow* window only while the connection is within its window. So
 //!   a wide stream cannot take the budget on which the narrow windows of the others depend.
 //! - A message for which the application waits gets a *pass*, and needs no credit. So unread streams never stop one that is read.
 //!

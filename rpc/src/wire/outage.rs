@@ -1,6 +1,6 @@
 //! The frames with which a client and its server agree to wait through outages.
 //!
-//! They belong to no stream and name no source, so an earlier release ignores them.
+//! They belong to no stream and name no source, so a brpc peer ignores them.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The frames with which two ends of tonic's tunnel control their connection. `docs/internals/wire-format.md` describes them.
 //!
-//! Each has one number, and names no source. So an earlier release ignores it, and does not answer.
+//! Each has one number, and names no source. So a peer without the tunnel ignores it, and does not answer.
 
 use ucrpc_transport::__private::window::Note;
 

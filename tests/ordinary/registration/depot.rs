@@ -31,7 +31,7 @@ pub const LARGE_PIECE: usize = 256 << 10;
 /// What the owner of a range writes into it when it has the range back.
 pub const MARK: u8 = 0xa5;
 
-/// An attachment of 64 MiB needs a longer frame than the default allows.
+/// The default leaves too little room for the largest attachments and their messages.
 const MAX_MESSAGE: usize = 80 * MIB;
 
 /// The counters of a process.

@@ -159,8 +159,7 @@ impl Endpoint {
         self
     }
 
-    /// Sets what each stream may leave unread. The tunnel allows at least 2 MiB. With a peer of release 0.1.3, it takes the smaller
-    /// setting of the two sides, up to 16 MiB.
+    /// Sets what each stream may leave unread. The tunnel allows at least 2 MiB.
     #[must_use]
     pub fn initial_stream_window_size(mut self, bytes: impl Into<Option<u32>>) -> Self {
         self.options.window = bytes.into();
@@ -188,7 +187,7 @@ impl Endpoint {
     /// Limits what the tunnel's streams may leave unread on this channel, beyond the connection window. tonic has no such method.
     ///
     /// At the limit, writers wait, except those whose reader waits for them. Each connection may exceed it by 8 MiB that were under
-    /// way, and each call by its first message. It does not apply to peers of release 0.1.3. By default, all connections of one
+    /// way, and each call by its first message. By default, all connections of one
     /// dispatcher share 1 GiB.
     #[must_use]
     pub fn max_unread_bytes(mut self, bytes: u64) -> Self {
@@ -217,7 +216,7 @@ impl Endpoint {
         self
     }
 
-    /// Pings the server at this interval. A task of its runtime must answer, unless it has the tunnel of release 0.1.3.
+    /// Pings the server at this interval. A task of its runtime must answer.
     #[must_use]
     pub fn http2_keep_alive_interval(mut self, interval: Duration) -> Self {
         self.grpc = self.grpc.http2_keep_alive_interval(interval);

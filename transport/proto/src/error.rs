@@ -211,12 +211,9 @@ pub enum FallbackReason {
     /// UCX reported an error while connecting.
     #[error("ucx failed while connecting: {0}")]
     Failed(Cow<'static, str>),
-    /// The server cannot read the handshake of this release.
-    #[error("the server refused the handshake: {0}")]
-    Refused(Cow<'static, str>),
 }
 
-// Neither the released variants nor the handshake's codes tell these reasons apart, so their texts begin with these words.
+// Neither the variants nor the handshake's codes tell these reasons apart, so their texts begin with these words.
 const PORT_DOWN: &str = "the rdma port ";
 const STILL_STARTING: &str = "ucx is still starting";
 const TOO_BUSY: &str = "a side was too busy";
@@ -236,7 +233,6 @@ impl FallbackReason {
             Self::Unreachable(_) => "unreachable",
             Self::ProofTimedOut(_) => "proof_timed_out",
             Self::Failed(_) => "failed",
-            Self::Refused(_) => "refused",
         }
     }
 }

@@ -21,8 +21,8 @@ use crate::config::Lanes;
 /// The first bytes of every handshake message, and therefore of every native connection.
 pub const MAGIC: [u8; 4] = *b"UCRP";
 
-/// The major version of the hello. It stays: the first releases close a connection that begins with another one, without
-/// a word. What is new is an optional field or a supported feature, as `docs/internals/wire-format.md` says.
+/// The major version of the hello. It stays, because a peer rejects any other.
+/// What is new is an optional field or a supported feature, as `docs/internals/wire-format.md` says.
 pub const MAJOR: u8 = 1;
 
 /// The minor version, which receivers ignore.

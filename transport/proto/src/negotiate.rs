@@ -12,10 +12,8 @@
 //!
 //! Both sides need the same error handling mode. Different FIFO or segment sizes for shared memory make UCX hang or
 //! abort. Different segment sizes for tcp, rc and ud corrupt memory, because UCX assumes that the receiver accepts
-//! segments of the sender's size. The code that fills [`UcxInfo`] hashes these settings, as they were written, into
-//! `fingerprint`, and prints them into `settings`. Unless they are the defaults, that text also has a hash of the values that
-//! UCX uses. This module compares those hashes if it can, otherwise the fingerprints, and the numbers of rails if both texts
-//! name them.
+//! segments of the sender's size. The code that fills [`UcxInfo`] hashes the values that UCX uses into `fingerprint`,
+//! and prints them into `settings`. This module compares those hashes, and the numbers of rails if both texts name them.
 //!
 //! # Who may use UCX
 //!
@@ -47,10 +45,11 @@ pub const BYTE_STREAM: u64 = 2;
 /// In a ClientHello: open over TCP now, whatever else is possible. In an Accept: something faster is possible.
 pub const TCP_FIRST: u64 = 4;
 
-/// Over shared memory, this side sends the bytes of a buffer through the socket on request, and asks for those that it cannot map.
-pub const SOCKET_PIECES: u64 = 64;
+/// The features that every supported peer has. This side uses them without asking, but a peer may still look for their bits.
+/// `docs/internals/wire-format.md` lists them.
+pub const COMMON_FEATURES: u64 = 8 | 16 | 64 | 256 | 512 | 1024 | 4096 | 16384 | 32768;
 
-/// The reason of a side whose policy is [`Policy::TcpOnly`]. All releases send this text.
+/// The reason of a side whose policy is [`Policy::TcpOnly`]. Peers recognise this text.
 const TCP_ONLY: FallbackReason = FallbackReason::Disabled(Cow::Borrowed("the policy is tcp only"));
 
 /// Which transports this side's address or configuration allows.
@@ -111,7 +110,7 @@ pub enum RejectCode {
     NoUcx = 4,
     /// The hello violates the protocol.
     Protocol = 5,
-    /// The server cannot read the hello. The client may go on without one.
+    /// The server cannot read the hello.
     Hello = 6,
 }
 
@@ -410,26 +409,16 @@ pub fn compatible_on_one_path(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), Fa
     if minor(ours) != minor(theirs) {
         return Err(FallbackReason::VersionMismatch { ours: version(ours), theirs: version(theirs) });
     }
-    if !use_the_same(ours, theirs) {
+    if settings_hash(ours) != settings_hash(theirs) {
         return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
     }
     Ok(())
 }
 
-/// A side without the word `uses=` has the default settings, whose hash is its fingerprint, or is a release that does not know
-/// the word.
-fn use_the_same(ours: &UcxInfo, theirs: &UcxInfo) -> bool {
-    let uses = |info: &UcxInfo| {
-        info.settings.split(' ').find_map(|word| u64::from_str_radix(word.strip_prefix("uses=")?, 16).ok())
-    };
-    match (uses(ours), uses(theirs)) {
-        (Some(ours), Some(theirs)) => ours == theirs,
-        (here, there) => {
-            ours.fingerprint == theirs.fingerprint
-                || here == Some(theirs.fingerprint)
-                || there == Some(ours.fingerprint)
-        }
-    }
+/// The hash of the values that a side's UCX uses. A peer may state it in a word `uses=`, which then replaces the fingerprint.
+fn settings_hash(info: &UcxInfo) -> u64 {
+    let stated = info.settings.split(' ').find_map(|word| u64::from_str_radix(word.strip_prefix("uses=")?, 16).ok());
+    stated.unwrap_or(info.fingerprint)
 }
 
 fn rails(info: &UcxInfo) -> impl Iterator<Item = &str> {

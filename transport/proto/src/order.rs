@@ -8,9 +8,6 @@ use std::{collections::VecDeque, mem};
 /// The largest window, in frames. Sequence numbers wrap, so "ahead" and "behind" must stay distinguishable.
 pub const MAX_WINDOW: u32 = 1 << 30;
 
-/// The feature of a side that lets independent calls pass the bodies that it is still reading.
-pub const PASSING_FEATURE: u64 = 1024;
-
 /// How many slots stay allocated while no frame is waiting.
 const KEPT_SLOTS: usize = 64;
 

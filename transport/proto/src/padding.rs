@@ -5,9 +5,6 @@
 
 use crate::inline::LONGEST;
 
-/// The feature of a side that skips padding.
-pub const FEATURE: u64 = 16384;
-
 /// The length of a padded header, bytes. UCX adds more than 40 bytes of its own, so any header that is left alone is long enough too.
 pub const PADDED: usize = LONGEST;
 

@@ -16,12 +16,6 @@
 use super::header::{self, FrameHeader, HeadPlace, Kind, MAX_HEADER};
 use crate::{Error, ErrorKind, Result};
 
-/// The feature of a side that reads parts.
-pub const FEATURE: u64 = 16;
-
-/// The feature of a side that reads leads.
-pub const LEAD_FEATURE: u64 = 256;
-
 /// The first byte of a header that has a lead.
 const LEAD_KIND: u8 = 13;
 

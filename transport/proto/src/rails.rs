@@ -186,17 +186,6 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// A server up to 0.1.2 names no subnet managers. If it has the same cards as the client, they are probably cabled alike.
-    fn guess_managers(&mut self) {
-        let card = |port: &Port| (port.name.clone(), port.link);
-        let is_twin = self.client.list.iter().map(card).eq(self.server.list.iter().map(card));
-        if is_twin && self.server.list.iter().all(|port| port.sm_lid == 0) {
-            for (server, client) in self.server.list.iter_mut().zip(&self.client.list) {
-                server.sm_lid = client.sm_lid;
-            }
-        }
-    }
-
     /// All paths that may work, the best one first.
     pub fn paths(&self) -> Vec<Path> {
         let qualities = self.qualities();

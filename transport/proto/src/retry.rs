@@ -101,7 +101,7 @@ pub struct Route {
     /// It runs over TCP because the client has asked for that, or because shared memory lacks a resource.
     pub is_interim: bool,
     pub shortfall: Option<Shortfall>,
-    /// Servers up to 0.1.2 name none.
+    /// `None` without a handshake.
     pub server: Option<ProcessId>,
 }
 

@@ -1,13 +1,9 @@
 //! Decides when an unanswered step of a proof counts against its path.
 //!
 //! A busy or paused server is as silent as a broken path. So the client waits in rounds, each of which ends with a Ping on the socket
-//! and the server's Pong. The time in which a Ping is unanswered does not count. Servers up to 0.1.2 take no Ping in a handshake, so
-//! with them all time counts.
+//! and the server's Pong. The time in which a Ping is unanswered does not count.
 
 use std::time::{Duration, Instant};
-
-/// The feature of a side that answers a Ping during a proof, and names its process.
-pub const FEATURE: u64 = 512;
 
 /// UCX needs several round trips to connect two endpoints, and each waits for a turn of both dispatchers. So many rounds show that
 /// they have had those turns.
@@ -41,8 +37,8 @@ pub enum Verdict {
 #[derive(Debug, Clone, Copy)]
 pub struct Silence {
     timeout: Duration,
-    /// The length of a round. `None` if the server takes no Ping.
-    round: Option<Duration>,
+    /// The length of a round.
+    round: Duration,
     rounds_over: u32,
     /// When the wait of the current round ends.
     due: Instant,
@@ -54,19 +50,17 @@ pub struct Silence {
 }
 
 impl Silence {
-    pub fn new(timeouts: Timeouts, server_features: u64, now: Instant) -> Self {
+    pub fn new(timeouts: Timeouts, now: Instant) -> Self {
         let timeout = timeouts.prove.min(LONGEST);
         let round = (timeout.min(timeouts.connect / 2) / ROUNDS).max(Duration::from_millis(1));
-        let round = (server_features & FEATURE != 0).then_some(round);
-        let due = now + round.unwrap_or(timeout);
-        Self { timeout, round, rounds_over: 0, due, is_asking: false, has_paused: false, failed_in: None }
+        Self { timeout, round, rounds_over: 0, due: now + round, is_asking: false, has_paused: false, failed_in: None }
     }
 
     /// Like [`Self::new`], for a step of an attempt that `began` earlier. The server makes its endpoint first, so a client that has
     /// paused since then may find it given up.
-    pub fn in_attempt(began: Instant, timeouts: Timeouts, server_features: u64, now: Instant) -> Self {
+    pub fn in_attempt(began: Instant, timeouts: Timeouts, now: Instant) -> Self {
         let has_paused = now.saturating_duration_since(began) > timeouts.connect.max(timeouts.prove);
-        Self { has_paused, ..Self::new(timeouts, server_features, now) }
+        Self { has_paused, ..Self::new(timeouts, now) }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -75,15 +69,11 @@ impl Silence {
 
     /// Call this at the deadline, and after each other event.
     pub fn poll(&mut self, now: Instant) -> Verdict {
-        let Some(round) = self.round else {
-            return if self.has_failed() || now >= self.due { Verdict::Lost } else { Verdict::Wait };
-        };
-
         match self.failed_in {
             Some(_) if self.has_paused => Verdict::Excused,
             // A server that has ended fails its endpoints too, and may have sent one Pong before.
             Some(failed_in) if self.rounds_over >= failed_in + 2 => Verdict::Lost,
-            None if round * self.rounds_over >= self.timeout => Verdict::Lost,
+            None if self.round * self.rounds_over >= self.timeout => Verdict::Lost,
             _ if self.is_asking => Verdict::Wait,
             None if now < self.due => Verdict::Wait,
             _ => {
@@ -94,11 +84,13 @@ impl Silence {
     }
 
     pub fn on_pong(&mut self, now: Instant) {
-        let (Some(round), true) = (self.round, self.is_asking) else { return };
+        if !self.is_asking {
+            return;
+        }
         self.has_paused |= now > self.due + self.timeout;
         self.rounds_over += 1;
         self.is_asking = false;
-        self.due = now + round;
+        self.due = now + self.round;
     }
 
     /// One side's UCX has given the endpoint up.
@@ -112,7 +104,7 @@ impl Silence {
 
     /// Returns true if the silence so far may count against the path, in a handshake that cannot wait for the verdict.
     pub fn is_evidence(&self) -> bool {
-        self.round.is_none() || self.rounds_over >= ROUNDS
+        self.rounds_over >= ROUNDS
     }
 }
 
@@ -121,9 +113,9 @@ mod tests {
     use super::*;
 
     /// The verdict and its time in milliseconds, if the server answers no Ping before `resumes`.
-    fn judge(features: u64, resumes: u64, fails: Option<u64>) -> (Verdict, u64) {
+    fn judge(resumes: u64, fails: Option<u64>) -> (Verdict, u64) {
         let start = Instant::now();
-        let mut silence = Silence::new(Timeouts::DEFAULT, features, start);
+        let mut silence = Silence::new(Timeouts::DEFAULT, start);
 
         for millis in 0.. {
             let now = start + Duration::from_millis(millis);
@@ -134,8 +126,7 @@ mod tests {
                 silence.on_failure();
             }
             match silence.poll(now) {
-                Verdict::Wait => {}
-                Verdict::Ask => assert_eq!(features, FEATURE),
+                Verdict::Wait | Verdict::Ask => {}
                 verdict => return (verdict, millis),
             }
         }
@@ -144,17 +135,15 @@ mod tests {
 
     #[test]
     fn only_the_time_in_which_the_server_answers_counts() {
-        assert_eq!(judge(FEATURE, 0, None), (Verdict::Lost, 2008));
-        assert_eq!(judge(FEATURE, 60_000, None), (Verdict::Lost, 61_757));
-        assert_eq!(judge(0, 60_000, None), (Verdict::Lost, 2000));
+        assert_eq!(judge(0, None), (Verdict::Lost, 2008));
+        assert_eq!(judge(60_000, None), (Verdict::Lost, 61_757));
     }
 
     #[test]
     fn a_failed_endpoint_counts_if_the_server_has_run_and_still_runs() {
-        assert_eq!(judge(FEATURE, 0, Some(100)), (Verdict::Lost, 102));
-        assert_eq!(judge(FEATURE, 60_000, Some(30_000)), (Verdict::Excused, 60_000));
-        assert_eq!(judge(FEATURE, 60_000, Some(60_100)), (Verdict::Excused, 60_100));
-        assert_eq!(judge(0, 0, Some(100)), (Verdict::Lost, 100));
+        assert_eq!(judge(0, Some(100)), (Verdict::Lost, 102));
+        assert_eq!(judge(60_000, Some(30_000)), (Verdict::Excused, 60_000));
+        assert_eq!(judge(60_000, Some(60_100)), (Verdict::Excused, 60_100));
     }
 
     #[test]
@@ -162,7 +151,7 @@ mod tests {
         let began = Instant::now();
         for (seconds, verdict) in [(4, Verdict::Ask), (30, Verdict::Excused)] {
             let now = began + Duration::from_secs(seconds);
-            let mut silence = Silence::in_attempt(began, Timeouts::DEFAULT, FEATURE, now);
+            let mut silence = Silence::in_attempt(began, Timeouts::DEFAULT, now);
             assert_eq!(silence.poll(now), Verdict::Wait);
 
             silence.on_failure();

@@ -34,8 +34,7 @@ use crate::{
         auth::Transcript,
         hello::{ClientHello, Response, UcxInfo, Want},
         negotiate::{self, Local, Policy},
-        outage::transfer::LEAVE_FEATURE,
-        silence::{self, Silence},
+        silence::Silence,
     },
     shared::{
         dispatcher,
@@ -195,14 +194,9 @@ impl Negotiation {
         Local {
             required_features: required,
             supported_features: required
-                | feature(local.ucx.is_ok(), crate::proto::batch::FEATURE | crate::proto::part::FEATURE)
-                | silence::FEATURE
-                | feature(local.ucx.is_ok(), crate::proto::order::PASSING_FEATURE)
+                | negotiate::COMMON_FEATURES
                 | feature(offers_rails(&local), crate::proto::rails::FEATURE)
-                | feature(shares, negotiate::SOCKET_PIECES)
                 | feature(self.may_be_invited(cx), negotiate::SHARED_MEMORY)
-                | feature(local.ucx.is_ok(), crate::proto::part::LEAD_FEATURE | crate::proto::direct::FEATURE)
-                | feature(local.ucx.is_ok(), crate::proto::padding::FEATURE | LEAVE_FEATURE)
                 | feature(cx.core.config.waits_as_socket(), crate::proto::outage::FEATURE)
                 | feature(is_tcp_first(cx), negotiate::TCP_FIRST),
             ucx: local.ucx.and_then(|ability| self.tls_allows_ucx(cx).map(|()| ability)),

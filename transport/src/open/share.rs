@@ -16,7 +16,6 @@ use crate::{
     config::ConnectionConfig,
     event::poller::Key,
     link::{Link, io::Source, shm::ShmLink},
-    proto::negotiate::SOCKET_PIECES,
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
         ring_half::RingHalf,
@@ -74,9 +73,6 @@ fn make_ours(cx: &Cx<'_>, stream: Arc<Stream>, terms: &Terms) -> Result<shm::Ope
     let other_users = matches!(cx.setup.address, Address::Shm(_));
     let bells = shm::Supply::after(socket.as_fd()) == shm::Supply::Plenty;
     let mut ours = shm::Opening::on(socket, shm::Terms { memory, other_users, bells })?;
-    if terms.supported_features & SOCKET_PIECES != 0 {
-        ours.allow_pieces();
-    }
     if cx.dials() {
         ours.show()?;
     }

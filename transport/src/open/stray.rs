@@ -3,7 +3,7 @@
 //! The server makes its endpoint first. Over RDMA, the client's UCX answers with a *stray* endpoint, which has queue pairs, and which we can
 //! only close after asking for an endpoint to the server's address. A client lacks that address if the socket has broken, or if it has given
 //! up before the Accept. So a server that closes an endpoint without having heard from the client sends a notice through it, with its
-//! address and the endpoint's number. The notice has no header, and releases up to 0.1.6 drop it.
+//! address and the endpoint's number. The notice has no header.
 
 use super::terms::ucx_info;
 use crate::{

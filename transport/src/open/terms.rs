@@ -13,7 +13,6 @@ use crate::{
         header::Credit,
         hello::{Accept, ClientHello, LaneSets, MAX_TEXT, UcxInfo, rails::with_process},
         negotiate::{Ability, Local, Policy},
-        silence,
     },
     retry::ProcessId,
     shared::connection::MAX_DELIVERED,
@@ -37,10 +36,10 @@ impl Terms {
     }
 }
 
-/// Names this process in an encoded answer to a hello, if the client with these features wants to know.
-pub(super) fn introduce(answer: Vec<u8>, client_features: u64) -> Vec<u8> {
+/// Names this process in an encoded answer to a hello.
+pub(super) fn introduce(answer: Vec<u8>) -> Vec<u8> {
     static ID: PerProcess<ProcessId> = PerProcess::new(|| ProcessId(getrandom::u64().unwrap_or_default()));
-    if client_features & silence::FEATURE == 0 { answer } else { with_process(answer, *ID.get()) }
+    with_process(answer, *ID.get())
 }
 
 impl From<&ClientHello> for Terms {

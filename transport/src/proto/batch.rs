@@ -17,9 +17,6 @@ use super::direct::Record;
 use super::header::{self, FrameHeader, HeadPlace, Kind, MAX_HEADER};
 use crate::{Error, ErrorKind, Result, small};
 
-/// The feature of a side that reads batches.
-pub(crate) const FEATURE: u64 = 8;
-
 /// The first byte of the header. It is no [`Kind`], because a batch is not a frame.
 const KIND: u8 = 11;
 

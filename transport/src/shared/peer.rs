@@ -33,7 +33,7 @@ pub struct SharedPeer {
 /// How far a client has come in leaving a stuck transfer. Both ends have this state, and it only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Leave {
-    /// The peer is of a release that does not know the exchange.
+    /// The connection has no control socket of UCX, on which the exchange takes place.
     Impossible,
     /// Nobody has asked.
     Possible,

@@ -257,21 +257,20 @@ impl Reader {
     }
 
     fn take_notes(&mut self) -> Result<()> {
-        let has_pieces = self.sides.has_pieces;
         for _ in 0..NOTES {
             match if self.ended { Heard::Nothing } else { self.sides.socket.receive()? } {
                 Heard::Nothing => return Ok(()),
                 Heard::End => self.ended = true,
                 Heard::Note(Note::Ring, [None, _]) => {}
                 Heard::Note(Note::Gone { slot }, [None, _]) => self.loans.remove(slot)?,
-                Heard::Note(Note::Buffer { slot, serial, len }, [fd, None]) if fd.is_some() || has_pieces => {
+                Heard::Note(Note::Buffer { slot, serial, len }, [fd, None]) => {
                     self.loans.add(slot, serial, len, fd)?;
                 }
-                Heard::Truncated(Note::Buffer { slot, serial, len }) if has_pieces => {
+                Heard::Truncated(Note::Buffer { slot, serial, len }) => {
                     self.loans.add(slot, serial, len, None)?;
                 }
                 Heard::Truncated(_) => return Err(socket::no_descriptor()),
-                Heard::Note(Note::Ask { slot, at, len }, [None, _]) if has_pieces && self.asked.is_none() => {
+                Heard::Note(Note::Ask { slot, at, len }, [None, _]) if self.asked.is_none() => {
                     self.asked = Some(Asked { slot, at, len });
                 }
                 Heard::Note(Note::Piece { len }, [None, _]) => self.arriving.receive(&self.sides.socket, len)?,
@@ -371,7 +370,7 @@ impl Reader {
         !self.ring.is_empty()
     }
 
-    /// Whether frames are waiting for which the peer has finished ringing. Releases up to 0.1.4 never say so.
+    /// Whether frames are waiting for which the peer has finished ringing.
     pub(crate) fn has_announced_records(&self) -> bool {
         self.ring.has_announced()
     }

@@ -109,7 +109,7 @@ impl Loans {
             None => Ok(None),
         };
         let memory = match opened {
-            Err(error) if error.kind() != ErrorKind::Protocol && self.sides.has_pieces => None,
+            Err(error) if error.kind() != ErrorKind::Protocol => None,
             opened => opened?,
         };
         // The peer has the descriptor, too. It would be counted as one kind and given back as the other.

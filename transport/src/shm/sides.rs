@@ -22,8 +22,6 @@ pub(super) struct Sides {
     pub(super) bell: Option<OwnedFd>,
     /// Whether the peer runs as our user.
     pub(super) trusted: bool,
-    /// Whether both sides know [`pieces`](super::pieces).
-    pub(super) has_pieces: bool,
     /// Bytes of the largest frame that has arrived since we last sent one above the idle budget. It is only a hint, and orders nothing.
     pub(super) largest_received: AtomicUsize,
 }
@@ -41,7 +39,7 @@ impl Sides {
 
     /// Returns false if a new buffer must go through the socket, because the last mappings are for the pool.
     pub(super) fn may_map(&self) -> bool {
-        !self.has_pieces || reserve::hold()
+        reserve::hold()
     }
 
     /// Wakes the peer.

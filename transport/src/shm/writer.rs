@@ -144,7 +144,7 @@ impl Writer {
             Some(filling) => filling,
             None => match self.pool.get(buffer, self.growth())? {
                 Grant::Buffer(filling) => filling,
-                Grant::Later(_) if self.sides.has_pieces => return self.push_unshared(header, frame, record),
+                Grant::Later(_) => return self.push_unshared(header, frame, record),
                 other => return Ok(other.into()),
             },
         };
@@ -154,11 +154,11 @@ impl Writer {
                 self.filling = Some(filling);
                 return Ok(Push::Partly);
             }
-            Err(_) if self.sides.has_pieces => {
+            Err(_) => {
                 self.pool.lock().abandon(&filling);
                 return self.push_unshared(header, frame, record);
             }
-            filled => filled.and_then(|()| self.pool.lock().finish(&filling)),
+            Ok(()) => self.pool.lock().finish(&filling),
         };
         if let Err(error) = finished {
             self.filling = Some(filling);

@@ -19,7 +19,7 @@ static LIBRARY: OnceLock<(PathBuf, OwnFile)> = OnceLock::new();
 /// Where UCX looks for its own file, seen from the folder of its libraries.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum OwnFile {
-    /// `../etc`, up to UCX 1.16. The releases of ucrpc look there with every version.
+    /// `../etc`, up to UCX 1.16.
     InEtc,
     /// `../etc/ucx`.
     InEtcUcx,

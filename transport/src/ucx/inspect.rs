@@ -64,7 +64,7 @@ pub struct UcxReport {
 /// to the environment of the process, like the first connection over UCX does.
 pub fn ucx_report() -> UcxReport {
     report(
-        sys::load_for_own_contexts().map(library).map_err(lanes::not_loaded),
+        sys::load().map(library).map_err(lanes::not_loaded),
         Context::get(Lanes::All, QueueSize::Usual),
     )
 }

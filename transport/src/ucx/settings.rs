@@ -1,8 +1,7 @@
 //! The settings that UCX really uses, and the guards that depend on them.
 //!
 //! A setting has several names, and may come from a variable, from one of five files, or from a section of a file that
-//! applies only to some processors. So UCX is asked to print its values. The releases up to 3d846d6 compare what the user has
-//! *written* instead, and [`Agreement`] has a fingerprint for them, too.
+//! applies only to some processors. So UCX is asked to print its values.
 
 use std::collections::BTreeMap;
 
@@ -17,8 +16,6 @@ pub(super) type Values = BTreeMap<String, String>;
 
 /// The beginnings of names whose values both sides must share. `UCX_TLS` and the devices may differ.
 const MUST_AGREE: [&str; 2] = ["UCX_PROTO_ENABLE", "UCX_ADDRESS_VERSION"];
-/// The releases also hash these. But no context uses the unified mode, and [`rails`] covers the lanes.
-const RELEASES_COMPARE: [&str; 3] = ["UCX_UNIFIED_MODE", "UCX_MAX_EAGER_LANES", "UCX_MAX_RNDV_LANES"];
 /// The transports that `UCX_MM_` stands for. There, different queues or segments make UCX hang or abort.
 const IN_MEMORY: [&str; 3] = ["UCX_POSIX_", "UCX_SYSV_", "UCX_XPMEM_"];
 const ALL_IN_MEMORY: &str = "UCX_MM_";
@@ -57,14 +54,12 @@ pub(super) fn modify(values: &mut Values, changes: &Values) {
 pub(super) struct Agreement {
     /// The text that `docs/internals/wire-format.md` describes.
     pub(super) text: String,
-    /// The hash that the releases compare. Equal settings have equal hashes on any machine and in any build.
+    /// The hash of the values that must agree. Equal settings have equal hashes on any machine and in any build.
     pub(super) fingerprint: u64,
 }
 
 /// Where an [`Agreement`] comes from.
 pub(super) struct Sources<'a> {
-    /// The variables and files that the releases read, with our defaults.
-    pub(super) written: &'a Values,
     /// The values of [`OURS`].
     pub(super) ours: &'a Values,
     /// What UCX uses.
@@ -75,39 +70,26 @@ pub(super) struct Sources<'a> {
 
 impl Agreement {
     pub(super) fn new(version: (u32, u32, u32), lanes: Lanes, sources: &Sources<'_>) -> Self {
-        let Sources { written, ours, used, usual } = *sources;
+        let Sources { ours, used, usual } = *sources;
         let head = format!("ucx={}.{}", version.0, version.1);
-        let mode = format!(" lanes={} error_handling=peer", if lanes == Lanes::Rdma { "rdma" } else { "all" });
-        let hash = |words: &str| fnv1a(format!("{head}{mode}{words}").as_bytes());
-        let [said, plain] = [written, ours].map(|all| words(all.iter().filter(|(name, _)| is_hashed(name, lanes))));
-        let is_unusual = |(name, value): &(&String, &String)| {
-            must_agree(name, lanes) && !usual.get(*name).is_some_and(|usual| is_same(usual, value))
-        };
-        let unusual = used.iter().filter(is_unusual);
-        let uses = hash(&(plain.clone() + &words(unusual.clone())));
-        // If nothing that a release reads has changed a value, this hash is what keeps a release away.
-        let fingerprint = if said == plain { uses } else { hash(&said) };
-        let uses = if said == plain && uses == hash(&plain) { String::new() } else { format!(" uses={uses:016x}") };
-        let unsaid = words(unusual.filter(|(name, _)| !written.contains_key(*name)));
-        // The words that peers compare are near the beginning, which no limit cuts off.
-        Self { text: format!("{head}{}{uses}{mode}{said}{unsaid}", rails(used)), fingerprint }
-    }
-}
+        let is_unusual = |(name, value): &(&String, &String)| !usual.get(*name).is_some_and(|it| is_same(it, value));
+        let values = ours.iter().chain(used.iter().filter(is_unusual));
+        let values = words(values.filter(|(name, _)| must_agree(name, lanes)));
+        let rest = format!(" lanes={} error_handling=peer{values}", if lanes == Lanes::Rdma { "rdma" } else { "all" });
 
-fn is_hashed(name: &str, lanes: Lanes) -> bool {
-    let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    let is_segment = name.starts_with("UCX_") && name.ends_with(SEGMENT_SIZE);
-    let of_lanes = match lanes {
-        Lanes::Rdma => is_segment && !starts(&["UCX_TCP_"]),
-        Lanes::All => is_segment || starts(&IN_MEMORY) || starts(&[ALL_IN_MEMORY]),
-    };
-    of_lanes || starts(&MUST_AGREE) || starts(&RELEASES_COMPARE)
+        // The numbers of rails are near the beginning, which no limit cuts off.
+        Self { text: format!("{head}{}{rest}", rails(used)), fingerprint: fnv1a(format!("{head}{rest}").as_bytes()) }
+    }
 }
 
 fn must_agree(name: &str, lanes: Lanes) -> bool {
     let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    let is_unused = starts(&RELEASES_COMPARE) || lanes == Lanes::Rdma && starts(&IN_MEMORY);
-    is_hashed(name, lanes) && !is_unused && !ESTIMATES.iter().any(|ending| name.ends_with(ending))
+    let is_segment = name.starts_with("UCX_") && name.ends_with(SEGMENT_SIZE);
+    let of_lanes = match lanes {
+        Lanes::Rdma => is_segment && !starts(&["UCX_TCP_"]) && !starts(&IN_MEMORY),
+        Lanes::All => is_segment || starts(&IN_MEMORY) || starts(&[ALL_IN_MEMORY]),
+    };
+    (of_lanes || starts(&MUST_AGREE)) && !ESTIMATES.iter().any(|ending| name.ends_with(ending))
 }
 
 fn is_same(one: &str, other: &str) -> bool {
@@ -118,7 +100,7 @@ fn words<'a>(settings: impl Iterator<Item = (&'a String, &'a String)>) -> String
     settings.flat_map(|(name, value)| [" ", name.trim_prefix("UCX_"), "=", value]).collect()
 }
 
-/// Over how many devices UCX spreads a message. Version 0.1.0 does not know about rails, so no hash includes them.
+/// Over how many devices UCX spreads a message. The hash leaves them out, because they may differ if the sides choose rails.
 fn rails(used: &Values) -> String {
     words(["UCX_MAX_EAGER_RAILS", "UCX_MAX_RNDV_RAILS"].into_iter().filter_map(|name| used.get_key_value(name)))
 }
@@ -156,39 +138,31 @@ mod tests {
         parse(&words.replace(' ', "\n"), "")
     }
 
-    /// The agreement of a UCX that prints the `changed` values, because of those `written` or for another reason.
-    fn agreement(lanes: Lanes, written: &str, changed: &str) -> Agreement {
+    /// The agreement of a UCX that prints the `changed` values.
+    fn agreement(lanes: Lanes, changed: &str) -> Agreement {
         let ours = values("MM_ERROR_HANDLING=y TCP_RX_SEG_SIZE=64k TCP_TX_SEG_SIZE=64k");
         let mut usual = values("PROTO_ENABLE=y POSIX_FIFO_SIZE=256 POSIX_ERROR_HANDLING=n TCP_TX_SEG_SIZE=8K");
         modify(&mut usual, &ours);
-        let (mut used, mut all) = (usual.clone(), ours.clone());
+        let mut used = usual.clone();
         used.extend(values(changed));
-        all.extend(values(written));
-        Agreement::new((1, 22, 0), lanes, &Sources { written: &all, ours: &ours, used: &used, usual: &usual })
+        Agreement::new((1, 22, 0), lanes, &Sources { ours: &ours, used: &used, usual: &usual })
     }
 
     #[test]
-    fn default_settings_give_the_text_and_hash_of_the_releases() {
+    fn default_settings_give_the_documented_text_and_hash() {
         // The published test value of 64-bit FNV-1a for "a".
         assert_eq!(fnv1a(b"a"), 0xaf63_dc4c_8601_ec8c);
-        let all = agreement(Lanes::All, "TLS=tcp", "TLS=tcp TCP_TX_SEG_SIZE=64K POSIX_SEND_OVERHEAD=40ns");
+        let all = agreement(Lanes::All, "TLS=tcp TCP_TX_SEG_SIZE=64K POSIX_SEND_OVERHEAD=40ns");
         assert_eq!((all.text.as_str(), all.fingerprint), (PLAIN, fnv1a(PLAIN.as_bytes())));
-        let rdma = agreement(Lanes::Rdma, "", "MAX_RNDV_RAILS=2 MAX_EAGER_RAILS=1 POSIX_SEG_SIZE=4K");
+        let rdma = agreement(Lanes::Rdma, "MAX_RNDV_RAILS=2 MAX_EAGER_RAILS=1 POSIX_SEG_SIZE=4K");
         assert_eq!(rdma.text, "ucx=1.22 MAX_EAGER_RAILS=1 MAX_RNDV_RAILS=2 lanes=rdma error_handling=peer");
         assert_eq!(rdma.fingerprint, fnv1a(b"ucx=1.22 lanes=rdma error_handling=peer"));
     }
 
     #[test]
-    fn a_default_that_is_written_out_keeps_the_hash_of_the_releases_and_says_that_it_changes_nothing() {
-        let found = agreement(Lanes::All, "PROTO_ENABLE=y", "");
-        assert_eq!(found.fingerprint, fnv1a(PLAIN.replace("=y", "=y PROTO_ENABLE=y").as_bytes()));
-        assert!(found.text.contains(&format!(" uses={:016x} ", fnv1a(PLAIN.as_bytes()))), "{found:?}");
-    }
-
-    #[test]
-    fn a_value_from_an_unknown_source_changes_the_hash_and_is_named() {
-        let found = agreement(Lanes::All, "", "POSIX_FIFO_SIZE=128");
-        assert_ne!(found.fingerprint, fnv1a(PLAIN.as_bytes()));
+    fn another_value_changes_the_hash_and_is_named() {
+        let found = agreement(Lanes::All, "POSIX_FIFO_SIZE=128");
+        assert_eq!(found.fingerprint, fnv1a(format!("{PLAIN} POSIX_FIFO_SIZE=128").as_bytes()));
         assert!(found.text.ends_with(" POSIX_FIFO_SIZE=128"), "{found:?}");
     }
 }

@@ -40,8 +40,8 @@ impl ServerBuilder {
     ///
     /// Over RDMA, the frames of calls also stay if their bodies have at most 4 MiB. About 8 MiB are in flight, and small calls pass them.
     /// They leave if more than 768 KiB of them need a copy, or if the peer reads nothing for 50 ms while a side connection is open.
-    /// Cancellations, errors and the frames of streams wait for those in flight. At a peer of release 0.1.3 or older all frames do, so it
-    /// gets a quarter of these sizes. Calls pass each other in this way even where there can be no side connection. None opens while all
+    /// Cancellations, errors and the frames of streams wait for those in flight.
+    /// Calls pass each other in this way even where there can be no side connection. None opens while all
     /// large frames stay, and come from a `MemoryRegion` or from ucrpc's own buffers, unless a handler receives attachments
     /// on demand. A list of 128 KiB or more also opens one if any of its pieces is shorter than 64 KiB, as in a list of small pages.
     ///
@@ -54,8 +54,8 @@ impl ServerBuilder {
     /// it to another server, the client tries again later.
     ///
     /// A busy connection opens up to four, but at most half as many as there are cores. They close when they are idle.
-    /// If one breaks, the calls go on. Frames that it has lost are sent again over TCP, unless the peer has release 0.1.5 or older.
-    /// Otherwise such a loss ends the main connection.
+    /// If one breaks, the calls go on. Frames that it has lost are sent again over TCP.
+    /// Over other transports, such a loss ends the main connection.
     ///
     /// While more than 64 MiB of large responses wait for a client, the server reads none of its requests. Once the unread responses of
     /// all clients take a quarter of [`Self::max_running_bytes`], a single large response that waits has the same effect.

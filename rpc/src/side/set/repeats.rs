@@ -112,7 +112,7 @@ impl Sides {
             return status;
         };
 
-        let text = format!("{}: {cause} (that needs tcp, and a release after 0.1.5 at both ends)", status.message());
+        let text = format!("{}: {cause} (only tcp can send them again)", status.message());
         Status::new(status.code(), text).with_origin(status.origin())
     }
 }

@@ -57,7 +57,7 @@ pub(super) mod field {
     /// u64.
     pub(crate) const PROCESS: u16 = 24;
 
-    /// The highest field type. 4 and 12 were used by earlier versions.
+    /// The highest field type. 4 and 12 are reserved.
     pub(crate) const LAST: u16 = PROCESS;
 }
 

@@ -28,12 +28,9 @@ const PERIOD: Duration = Duration::from_millis(500);
 const CONFIRMATIONS: u8 = 2;
 const LEAST_GRACE: Duration = Duration::from_secs(1);
 
-/// A report is the low four bits of the id of a Ping or a Pong. An older server repeats the question, which is no answer.
+/// A report is the low four bits of the id of a Ping or a Pong.
 const QUESTION: u64 = 0xffff_ffff_ffff_fe00;
 const ANSWER: u64 = QUESTION + 16;
-
-/// The feature of a side that knows [`LEAVE`] and [`LEFT`].
-pub const LEAVE_FEATURE: u64 = 32768;
 
 /// The id of the Ping with which a client asks the server to start no more requests of this connection.
 pub const LEAVE: u64 = QUESTION + 32;

@@ -114,8 +114,7 @@ pub struct Search {
 }
 
 impl Search {
-    pub fn new(mut topology: Topology, goal: Option<Goal>) -> Self {
-        topology.guess_managers();
+    pub fn new(topology: Topology, goal: Option<Goal>) -> Self {
         let cards = hash(topology.server.list.iter().map(|port| (&port.name, port.link, port.rate, port.sm_lid)));
         let [client, server] = [&topology.client, &topology.server]
             .map(|side| side.list.iter().map(|port| hash([(&port.name, port.gid)])).collect::<Vec<_>>());

@@ -89,7 +89,6 @@ enum Direct<M> {
 
 pub struct Outbound<R: Resources> {
     pub rendezvous_from: u64,
-    peer_reads_parts: bool,
     direct: Direct<R::Exposed>,
     /// Oldest first, and the sum of their lengths.
     records: VecDeque<Record<R>>,
@@ -99,9 +98,9 @@ pub struct Outbound<R: Resources> {
 }
 
 impl<R: Resources> Outbound<R> {
-    pub fn new(rendezvous_from: u64, peer_reads_parts: bool, may_expose: bool) -> Self {
+    pub fn new(rendezvous_from: u64, may_expose: bool) -> Self {
         let direct = if may_expose { Direct::Possible } else { Direct::Impossible };
-        Self { rendezvous_from, peer_reads_parts, direct, records: VecDeque::new(), bytes: 0, messages: 0 }
+        Self { rendezvous_from, direct, records: VecDeque::new(), bytes: 0, messages: 0 }
     }
 
     #[inline]
@@ -126,7 +125,7 @@ impl<R: Resources> Outbound<R> {
 
         match self.direct {
             Direct::Agreed { longest, .. } if LENGTHS.contains(&body) && body <= longest && can_expose() => Way::Direct,
-            _ if pieces > 1 && body > JOINED as u64 && self.peer_reads_parts => Way::Parts,
+            _ if pieces > 1 && body > JOINED as u64 => Way::Parts,
             _ => Way::Rendezvous,
         }
     }

@@ -21,9 +21,6 @@ use super::{
 /// The window in bytes. A frame may have half as many, and the last one may exceed the window.
 const WINDOW: u64 = 8 << 20;
 
-/// At a peer of release 0.1.3 or older, small calls wait behind the whole window.
-const ORDERED_WINDOW: u64 = 2 << 20;
-
 /// The window in bodies. Large frames leave some of it to short blocks, which would otherwise wait behind all of them.
 const MAX_BODIES: u32 = MAX_SENDS - 8;
 const MAX_LARGE: u32 = MAX_BODIES - 4;
@@ -78,15 +75,13 @@ pub struct Progress {
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
     large: u64,
-    /// `None` if small calls would wait behind short blocks anyway.
-    short: Option<u64>,
+    short: u64,
 }
 
 impl Window {
     /// The peer grants so many bytes of `credit`, of which it may hold back a quarter.
-    pub fn new(credit: u64, peer_lets_pass: bool) -> Self {
-        let large = (credit / 2).min(if peer_lets_pass { WINDOW } else { ORDERED_WINDOW });
-        Self { large, short: peer_lets_pass.then_some(credit - credit / 3) }
+    pub fn new(credit: u64) -> Self {
+        Self { large: (credit / 2).min(WINDOW), short: credit - credit / 3 }
     }
 
     /// The longest body that stays on the main connection.
@@ -99,7 +94,7 @@ impl Window {
     pub fn has_room(&self, unread: Unread, source: Source) -> bool {
         match source {
             _ if unread.bodies == 0 => true,
-            Source::Short => self.short.is_none_or(|bytes| unread.bytes < bytes && unread.bodies < MAX_BODIES),
+            Source::Short => unread.bytes < self.short && unread.bodies < MAX_BODIES,
             Source::InPlace { .. } | Source::Copied => unread.bytes < self.large && unread.bodies < MAX_LARGE,
         }
     }
@@ -220,7 +215,6 @@ mod tests {
         callers: usize,
         len: u64,
         source: Source,
-        peer_lets_pass: bool,
     }
 
     const IN_PLACE: Source = Source::InPlace { has_side: false };
@@ -231,7 +225,6 @@ mod tests {
         callers: 32,
         len: 256 * KIB,
         source: IN_PLACE,
-        peer_lets_pass: true,
     };
 
     #[derive(Debug, Default)]
@@ -251,7 +244,7 @@ mod tests {
     /// Runs a load in steps of 1 us. Both connections share one wire, which serves bodies in the order of their sending.
     fn simulate(load: Load, micros: u64) -> Outcome {
         let start = Instant::now();
-        let mut pacing = Pacing::new(Window::new(CREDIT, load.peer_lets_pass), start);
+        let mut pacing = Pacing::new(Window::new(CREDIT), start);
         let mut outcome = Outcome::default();
         let wire_time = Duration::from_nanos(load.len * 8 / load.gbit);
         let (mut wire_free, mut in_flight) = (start, VecDeque::<(Instant, Verdict)>::new());
@@ -300,12 +293,6 @@ mod tests {
     }
 
     #[test]
-    fn a_released_peer_gets_a_short_window() {
-        let outcome = simulate(Load { peer_lets_pass: false, ..USUAL }, 5_000);
-        assert!(outcome.used > 0.95 && outcome.most_unread == ORDERED_WINDOW, "{outcome:?}");
-    }
-
-    #[test]
     fn few_callers_copy_on_the_main_connection_and_many_on_the_side() {
         let copied = |callers| simulate(Load { source: Source::Copied, callers, ..USUAL }, 100_000);
         assert_eq!(copied(3).on_side, 0);
@@ -318,7 +305,7 @@ mod tests {
     fn a_flood_of_unpaced_bodies_holds_up_a_block_for_one_window() {
         for (source, window) in [(IN_PLACE, 36), (Source::Short, 40)] {
             let now = Instant::now();
-            let mut pacing = Pacing::new(Window::new(CREDIT, true), now);
+            let mut pacing = Pacing::new(Window::new(CREDIT), now);
             let mut judge = |read, sent| pacing.judge(128 * KIB, source, progress(20 * KIB, read, sent), now);
 
             assert_eq!([judge(0, 100), judge(99, 199)], [Verdict::Wait; 2]);
@@ -330,7 +317,7 @@ mod tests {
     fn a_stopped_peer_gets_what_the_transport_can_send_and_no_more() {
         for (source, window) in [(IN_PLACE, 36), (Source::Short, 40)] {
             let start = Instant::now();
-            let (mut pacing, mut sent) = (Pacing::new(Window::new(CREDIT, true), start), 0);
+            let (mut pacing, mut sent) = (Pacing::new(Window::new(CREDIT), start), 0);
             let mut unread_after = |read, after| {
                 while pacing.judge(KIB, source, progress(KIB, read, sent), start + after) == Verdict::Main {
                     sent += 1;
@@ -351,7 +338,7 @@ mod tests {
     #[test]
     fn a_stop_moves_large_frames_only_to_a_side_connection_that_is_open() {
         let start = Instant::now();
-        let mut pacing = Pacing::new(Window::new(CREDIT, true), start);
+        let mut pacing = Pacing::new(Window::new(CREDIT), start);
         let mut judge = |has_side, read, after| {
             pacing.judge(128 * KIB, Source::InPlace { has_side }, progress(128 * KIB, read, 100), start + after)
         };
@@ -373,7 +360,7 @@ mod tests {
             [Source::Short, IN_PLACE].into_iter().flat_map(|it| cases.map(|case| (it, case)))
         {
             let start = Instant::now();
-            let mut pacing = Pacing::new(Window::new(CREDIT, true), start);
+            let mut pacing = Pacing::new(Window::new(CREDIT), start);
             let mut judge = |progress, after| pacing.judge(128 * KIB, source, progress, start + after);
 
             assert_eq!(judge(full, Duration::ZERO), Verdict::Wait);
@@ -388,7 +375,7 @@ mod tests {
         let now = Instant::now();
         for (credit, longest) in [(4 * CREDIT, WINDOW / 2), (1024 * KIB, 256 * KIB)] {
             let judge =
-                |len| Pacing::new(Window::new(credit, true), now).judge(len, IN_PLACE, Progress::default(), now);
+                |len| Pacing::new(Window::new(credit), now).judge(len, IN_PLACE, Progress::default(), now);
             assert_eq!([longest, longest + 1].map(judge), [Verdict::Main, Verdict::Side]);
         }
     }

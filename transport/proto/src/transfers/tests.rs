@@ -91,7 +91,7 @@ impl Side {
     fn new(random: &mut Rng, pacing: Option<Pacing>, inbox: &Wire, outbox: &Wire) -> Self {
         let direct = [None, Some(128 << 10), Some(256 << 10)][random.usize(..3)];
         let limits = ReadLimits { fetches: random.u32(1..64), reads: random.u32(1..64), direct };
-        let outbound = Outbound::new([16 * KIB, 64 * KIB][random.usize(..2)], random.bool(), random.u8(..4) > 0);
+        let outbound = Outbound::new([16 * KIB, 64 * KIB][random.usize(..2)], random.u8(..4) > 0);
         Self {
             transfers: Transfers { outbound, inbound: Inbound::new(limits) },
             limits,
@@ -298,7 +298,7 @@ impl Side {
 /// Returns how many bodies an anchor has kept.
 fn converse(seed: u64) -> usize {
     let (random, mut now) = (&mut Rng::with_seed(seed), Instant::now());
-    let pacing = random.bool().then(|| Pacing::new(Window::new(16 << 20, true), now));
+    let pacing = random.bool().then(|| Pacing::new(Window::new(16 << 20), now));
     let [there, back] = [Wire::default(), Wire::default()];
     let mut sides = [Side::new(random, pacing, &back, &there), Side::new(random, pacing, &there, &back)];
     let (depth, lengths) = (1 << random.u8(..9), &LENGTHS[..random.usize(3..=LENGTHS.len())]);
@@ -360,7 +360,7 @@ fn a_peer_may_announce_only_what_it_was_offered() {
 
 #[test]
 fn a_peer_may_offer_only_once_and_after_our_anchor() {
-    let mut outbound = Outbound::<Side>::new(16 * KIB, true, true);
+    let mut outbound = Outbound::<Side>::new(16 * KIB, true);
     assert!(outbound.on_offer(u32::MAX).is_err());
     assert!(outbound.ask_for_direct(64 * KIB).is_some());
 

@@ -13,7 +13,6 @@ const BURST_FROM: u32 = 4;
 /// The frames that wait for the end of the turn.
 #[derive(Default)]
 pub(crate) struct Batch {
-    is_read_by_peer: bool,
     /// The header of the first frame, while there is one.
     pub(super) first: Option<FrameHeader>,
     pub(super) records: Vec<u8>,
@@ -25,18 +24,14 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    pub(crate) fn new(is_read_by_peer: bool) -> Self {
-        Self { is_read_by_peer, ..Self::default() }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.first.is_none()
     }
 
     /// Returns true if a frame of this length may join a batch.
     #[inline]
-    pub(super) fn takes(&self, len: usize) -> bool {
-        self.is_read_by_peer && len <= MAX_FRAME
+    pub(super) fn takes(len: usize) -> bool {
+        len <= MAX_FRAME
     }
 
     /// Counts a frame of the application. Returns true if it is part of a burst.

@@ -91,18 +91,15 @@ pub(super) struct Lists {
     ep: EndpointId,
     /// From this length on, a piece travels alone.
     large: usize,
-    /// The longest lead that the peer reads.
-    max_lead: usize,
     has_card: bool,
     /// The announced parts of all its bodies.
     in_flight: u32,
 }
 
 impl Lists {
-    pub(super) fn new(ep: EndpointId, rendezvous_from: u64, peer_features: u64, has_card: bool) -> Self {
+    pub(super) fn new(ep: EndpointId, rendezvous_from: u64, has_card: bool) -> Self {
         let large = rendezvous_from.clamp(part::LONG as u64, JOINED as u64) as usize;
-        let max_lead = if peer_features & part::LEAD_FEATURE == 0 { 0 } else { part::MAX_LEAD };
-        Self { ep, large, max_lead, has_card, in_flight: 0 }
+        Self { ep, large, has_card, in_flight: 0 }
     }
 
     /// Announces further parts of a body in place of one that has ended. Returns true if that was the last one.
@@ -120,7 +117,7 @@ impl Lists {
         let worker = io.worker_of(self.ep).ok_or_else(gone)?;
         let mut header = sending.next.encode(&sending.header, head);
         let room = worker.max_header().saturating_sub(part::LEAD_PREFIX + header.len());
-        if let Some(lead) = sending.take_lead(self.large, room.min(self.max_lead)) {
+        if let Some(lead) = sending.take_lead(self.large, room.min(part::MAX_LEAD)) {
             header = part::with_lead(&lead, &header);
         }
 

@@ -44,7 +44,7 @@ impl UcxLink {
     #[inline(always)]
     pub(super) fn send_copy(&mut self, core: &mut ConnCore, io: &mut Io, parts: [&[u8]; 2], more: bool) -> Result<()> {
         let ([head, body], was_empty) = (parts, self.batch.is_empty());
-        if (was_empty && !more) || !self.batch.takes(head.len() + body.len()) {
+        if (was_empty && !more) || !super::Batch::takes(head.len() + body.len()) {
             self.flush(core, io)?;
             let header = self.numbering.proto.header((!body.is_empty()).then_some(head.len()), core.credit_due());
             return self.copy(core, io, &header, parts, None);

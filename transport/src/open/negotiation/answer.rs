@@ -93,7 +93,7 @@ impl Negotiation {
     ) -> Result<Next> {
         let reason = cx.setup.fallback.clone().or(reason);
         let accept = local.accept_tcp(reason.as_ref(), cx.core.key.index, cx.core.key.generation);
-        self.socket.say_bytes(&introduce(hello::encode(&Message::Accept(accept)), terms.supported_features))?;
+        self.socket.say_bytes(&introduce(hello::encode(&Message::Accept(accept))))?;
         if self.shares_memory(cx) { self.share(cx, terms) } else { Ok(Next::native(terms, reason)) }
     }
 }

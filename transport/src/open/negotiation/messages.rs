@@ -11,7 +11,7 @@ use crate::{
         socket::answer_ping,
     },
     proto::{
-        hello::{self, Decoded, Message, Ready, Reject},
+        hello::{self, Decoded, Message, Ready},
         negotiate::{self, Policy, RejectCode},
     },
     shared::listener::ShmInvite,
@@ -141,7 +141,7 @@ impl Negotiation {
                     (Accept, S::FallingBack { .. }, M::Ping(_)) | (Dial, S::FallingBack { .. }, M::Pong(_)) => {
                         Ok(Next::Wait)
                     }
-                    (Dial, _, M::Reject(reject)) => on_reject(cx, &reject),
+                    (Dial, _, M::Reject(reject)) => Err(negotiate::reject_error(reject.code, &reject.text)),
                     (.., other) => Err(unexpected(&other)),
                 }
             }
@@ -185,18 +185,6 @@ impl Negotiation {
             _ => Ok(Next::Wait),
         }
     }
-}
-
-/// The server rejects the connection. One that speaks only a later version of the hello still speaks the protocol of `tcp://`, which
-/// has none.
-fn on_reject(cx: &mut Cx<'_>, reject: &Reject) -> Result<Next> {
-    let is_unread = RejectCode::from_wire(reject.code) == RejectCode::Hello;
-    if !is_unread || cx.setup.policy != Policy::Auto || cx.core.config.framers.is_empty() {
-        return Err(negotiate::reject_error(reject.code, &reject.text));
-    }
-    cx.setup.fallback = Some(FallbackReason::Refused(reject.text.clone().into()));
-    cx.setup.policy = Policy::TcpOnly;
-    Ok(Next::DialAgain)
 }
 
 fn unexpected(message: &Message) -> Error {

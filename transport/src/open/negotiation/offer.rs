@@ -67,14 +67,14 @@ impl Negotiation {
         let challenge = Challenge { nonce: nonce()?, lanes, open: *trust == Trust::Open };
 
         if chooses_rails(local.supported_features & hello.supported_features, lanes) {
-            let challenge = introduce(hello::rails::confirming(challenge), hello.supported_features);
+            let challenge = introduce(hello::rails::confirming(challenge));
             self.socket.say_bytes(&transcript.seal_encoded(challenge))?;
             let server = Server::new(local, transcript, self.wrong_mac(), Terms::from(hello));
             self.stage = Stage::Rails(Rails::Server(Box::new(server)));
             return Ok(Next::Wait);
         }
 
-        let challenge = introduce(hello::encode(&Message::Challenge(challenge)), hello.supported_features);
+        let challenge = introduce(hello::encode(&Message::Challenge(challenge)));
         self.socket.say_bytes(&transcript.seal_encoded(challenge))?;
         self.stage = Stage::Challenged(Challenged { transcript, lanes, want: hello.want, terms: Terms::from(hello) });
         Ok(Next::Wait)

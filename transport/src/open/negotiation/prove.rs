@@ -17,15 +17,11 @@ use crate::{
         header::{FrameHeader, Kind, MAX_HEADER},
         hello::{Fallback, Message, Ready},
         negotiate::{self, Policy},
-        silence::{self, Silence, Verdict},
+        silence::{Silence, Verdict},
     },
     retry::Shortfall,
     ucx::EndpointId,
 };
-
-/// With a slow server that takes no Ping, the proof may take so many times as long as the handshake before it. UCX needs several round trips
-/// to connect its endpoints, and each waits for a turn of the server.
-const SLOW_PROOF: u32 = 4;
 
 impl Proving {
     /// `is_ready_due` says that data has overtaken the client's READY.
@@ -46,15 +42,7 @@ impl Negotiation {
     /// Begins the dialling side's test of the path.
     pub(super) fn prove(&mut self, cx: &mut Cx<'_>, ep: EndpointId, terms: Terms) -> Result<Next> {
         let config = &cx.core.config;
-        let before = cx.io.now.saturating_duration_since(cx.core.last_frame);
-        let is_slow = config.paused_connect_timeout.is_some() && before >= config.prove_timeout;
-
-        let mut counts_from = Instant::now();
-        if is_slow && cx.setup.policy == Policy::UcxRequired && terms.supported_features & silence::FEATURE == 0 {
-            counts_from += before * SLOW_PROOF - config.prove_timeout;
-        }
-
-        let silence = Some(Silence::new(config.handshake_timeouts(), terms.supported_features, counts_from));
+        let silence = Some(Silence::new(config.handshake_timeouts(), Instant::now()));
         let until = last_call(cx).map(|at| at.max(cx.io.after(config.prove_timeout)));
         self.send_proof(cx, Proving { ep, terms, started: cx.io.now, silence, until, has_prove: false }, Kind::Prove)
     }

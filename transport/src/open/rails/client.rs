@@ -64,8 +64,8 @@ fn before_channel_timeout(cx: &Cx<'_>) -> Option<Instant> {
 }
 
 /// Begins the wait for the probe that was just sent.
-fn begin_wait(cx: &Cx<'_>, prover: &Prover, shown_at: Instant) -> Silence {
-    Silence::in_attempt(shown_at, cx.core.config.handshake_timeouts(), prover.terms.supported_features, Instant::now())
+fn begin_wait(cx: &Cx<'_>, shown_at: Instant) -> Silence {
+    Silence::in_attempt(shown_at, cx.core.config.handshake_timeouts(), Instant::now())
 }
 
 enum State {
@@ -279,7 +279,7 @@ impl Client {
             Ok(ep) => {
                 let prover = Prover::new(ep, Terms::from(accept), self.attempts);
                 let result = prover.send(cx.io, Bytes::new());
-                let silence = begin_wait(cx, &prover, self.shown_at);
+                let silence = begin_wait(cx, self.shown_at);
                 self.state = State::Proving { prover, sent: Bytes::new(), silence };
                 result.map_err(|error| self.on_error(&error))?;
             }
@@ -326,7 +326,7 @@ impl Client {
         prover.step = step;
         *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
         let result = prover.send(cx.io, sent.clone());
-        *silence = begin_wait(cx, prover, self.shown_at);
+        *silence = begin_wait(cx, self.shown_at);
         result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
     }
 

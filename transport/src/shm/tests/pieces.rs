@@ -14,10 +14,7 @@ use crate::Body;
 
 fn pair_with_pieces() -> [End; 2] {
     let budget = budget_of(|| IDLE_BYTES);
-    pair_on(TERMS, |end| {
-        end.count_against(budget);
-        end.allow_pieces();
-    })
+    pair_on(TERMS, |end| end.count_against(budget))
 }
 
 fn say(end: &End, note: Note) {

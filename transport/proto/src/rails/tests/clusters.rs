@@ -149,7 +149,7 @@ impl Cluster {
 
     /// Returns true if the probe comes back before the client gives it up. Over a path that works, that takes a few turns of the server.
     fn prove(&mut self, works: bool) -> bool {
-        let mut silence = Silence::new(silence::Timeouts::DEFAULT, silence::FEATURE, self.now);
+        let mut silence = Silence::new(silence::Timeouts::DEFAULT, self.now);
         let mut slow_turns = if self.has_pauses && self.rng.u8(..4) == 0 { self.rng.u8(1..6) } else { 0 };
 
         while !works || slow_turns > 0 {
@@ -379,10 +379,6 @@ fn connections_spread_over_the_largest_network() {
         (hosts::renamed, "00+11 22+33"),
     ] {
         let [client, server] = [1, 2].map(|number| Host::new(kind, Place { number, of: 2 }, Hints::Telling).ports(0));
-        let mut topology = Topology { client, server };
-        assert_eq!(super::chosen(&topology), expected);
-
-        topology.server.list.iter_mut().for_each(|port| port.sm_lid = 0);
-        assert_eq!(super::chosen(&topology), expected, "with a server of 0.1.2");
+        assert_eq!(super::chosen(&Topology { client, server }), expected);
     }
 }
