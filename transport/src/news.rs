@@ -30,8 +30,8 @@ impl Recent {
     }
 }
 
-/// Returns true once in each [`PERIOD`] for equal lines.
-pub(crate) fn is_news(line: impl Hash) -> bool {
+/// Returns true once a minute for equal lines.
+pub fn is_news(line: impl Hash) -> bool {
     static RECENT: PerProcess<Mutex<Recent>> = PerProcess::new(Mutex::default);
 
     let mut hasher = DefaultHasher::new();

@@ -1,6 +1,7 @@
 //! The end of a call: interceptors, the log and the metrics.
 
 use std::error::Error;
+use std::iter::successors;
 use std::time::{Duration, Instant};
 
 use super::called::Called;
@@ -48,7 +49,8 @@ impl Ending {
         if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
             // The caller does not get the cause.
             if let Some(left_out) = server.failed_handlers.due(self.called) {
-                log!(warn, method = %self.called, %status, cause, left_out, "a handler failed");
+                let causes: Vec<_> = successors(Some(cause), |&it| it.source()).map(ToString::to_string).collect();
+                log!(warn, method = %self.called, %status, cause = %causes.join(": "), left_out, "a handler failed");
             }
         }
         let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };

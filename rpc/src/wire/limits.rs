@@ -17,8 +17,12 @@ pub struct Limits {
 
 impl Limits {
     /// The default limits.
-    pub const DEFAULT: Self =
-        Self { max_body_size: (64 << 20) + (64 << 10), max_meta_size: 64 << 10, max_user_fields: 128, max_extra_streams: 64 };
+    pub const DEFAULT: Self = Self {
+        max_body_size: (64 << 20) + (64 << 10),
+        max_meta_size: 64 << 10,
+        max_user_fields: 128,
+        max_extra_streams: 64,
+    };
 
     /// These limits, with frames that have room for messages of `max_message` bytes. If [`Self::max_body_size`] is not the
     /// default, the user has set it, and it stays.

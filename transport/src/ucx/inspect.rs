@@ -63,10 +63,7 @@ pub struct UcxReport {
 /// Use this for diagnosis: it reads the library's file and opens the devices, which can take seconds. Loading UCX adds variables
 /// to the environment of the process, like the first connection over UCX does.
 pub fn ucx_report() -> UcxReport {
-    report(
-        sys::load().map(library).map_err(lanes::not_loaded),
-        Context::get(Lanes::All, QueueSize::Usual),
-    )
+    report(sys::load().map(library).map_err(lanes::not_loaded), Context::get(Lanes::All, QueueSize::Usual))
 }
 
 /// Reports the state of UCX without loading or starting it. `None` if nothing has used it yet, although it may work.

@@ -219,13 +219,8 @@ mod tests {
 
     const IN_PLACE: Source = Source::InPlace { has_side: false };
 
-    const USUAL: Load = Load {
-        gbit: 400,
-        delay: Duration::from_micros(4),
-        callers: 32,
-        len: 256 * KIB,
-        source: IN_PLACE,
-    };
+    const USUAL: Load =
+        Load { gbit: 400, delay: Duration::from_micros(4), callers: 32, len: 256 * KIB, source: IN_PLACE };
 
     #[derive(Debug, Default)]
     struct Outcome {
@@ -374,8 +369,7 @@ mod tests {
     fn a_frame_beyond_half_of_the_window_is_not_paced() {
         let now = Instant::now();
         for (credit, longest) in [(4 * CREDIT, WINDOW / 2), (1024 * KIB, 256 * KIB)] {
-            let judge =
-                |len| Pacing::new(Window::new(credit), now).judge(len, IN_PLACE, Progress::default(), now);
+            let judge = |len| Pacing::new(Window::new(credit), now).judge(len, IN_PLACE, Progress::default(), now);
             assert_eq!([longest, longest + 1].map(judge), [Verdict::Main, Verdict::Side]);
         }
     }
