@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
+use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Service, Way, echo_server::Echo};
 use testkit::wait::CALL_TIMEOUT;
 use tokio::sync::Notify;
 use ucrpc::raw::ServerInterceptor;
@@ -145,7 +145,8 @@ fn one_setting_allows_long_messages(bed: &Bed) {
     refused(echo(&client(bed.channel(&raised))), Code::EREQUEST, "sender's limit of 67174400: raise its max_message");
 
     let chunk = payload.slice(..64 << 20);
-    let response = client(bed.channel(&usual)).echo(request("chunk".into())).attachment(chunk.clone());
+    let mirror = bed.serve(Server::builder().service(EchoServer::new(Service::new(Way::Inline).0)));
+    let response = client(bed.channel(&mirror)).echo(request("chunk".into())).attachment(chunk.clone());
     assert!(response.blocking().unwrap().attachment() == &chunk, "the default admits 64 MiB in both directions");
 }
 

@@ -33,8 +33,8 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// | shared memory | One copy into shared memory. | One copy out of it. |
     ///
     /// Over RDMA, a piece is large from 64 KiB on, and each large piece has a rendezvous of its own. If all pieces together have
-    /// at most 256 KiB, the sender copies them into one buffer, even the large ones. It does the same with every list for a peer
-    /// of release 3d846d6 or older. UCX's other transports work in the same way, but a piece is large there only from their
+    /// at most 256 KiB, the sender copies them into one buffer, even the large ones.
+    /// UCX's other transports work in the same way, but a piece is large there only from their
     /// rendezvous threshold on, or from 256 KiB if that is less.
     ///
     /// The dispatcher makes these copies. One contiguous attachment that arrives in a list over UCX is copied in one go, during

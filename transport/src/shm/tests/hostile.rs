@@ -247,7 +247,7 @@ fn notes_that_break_the_rules_end_the_connection() {
         ("two buffers", &[(buffer(5, 1 << 14), &[small]), (buffer(5, 1 << 14), &[small])]),
         ("not a memfd", &[(buffer(0, 1 << 14), &[file])]),
         ("does not have", &[(Note::Gone { slot: 255 }, &[])]),
-        ("unexpected note", &[(buffer(0, 1 << 14), &[])]),
+        ("unexpected note", &[(buffer(0, 1 << 14), &[small, small])]),
         ("unexpected note", &[(Note::Ring, &[small])]),
     ];
     for (why, notes) in refused {

@@ -109,10 +109,6 @@ fn each_rule_of_requests_is_checked() {
     say(&receiver, Note::Ask { slot: 200, at: 0, len: 1 });
     sender.reader.listen().expect("a peer that closes may have released the buffer");
     receiver.reader.listen().expect("nothing has been sent");
-
-    let [mut released, other] = pair();
-    say(&other, ask(0, 1));
-    assert_refused(released.reader.listen(), "unexpected note");
 }
 
 #[test]

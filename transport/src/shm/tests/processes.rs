@@ -165,7 +165,7 @@ fn fork_with_a_loan() {
     assert_eq!(free(&one), 1);
 }
 
-/// Sends a large frame while this process can open no descriptor, to a peer that does not know pieces.
+/// Sends a large frame while this process can open no descriptor.
 fn run_short() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let [mut one, mut other] = pair();
@@ -174,18 +174,14 @@ fn run_short() {
     let lowest = fs::File::open("/dev/null").expect("a file").as_raw_fd() as u64;
     let limit = |current| setrlimit(Resource::Nofile, Rlimit { current, ..before }).expect("our own limit");
     limit(Some(lowest));
-    let Push::Later(error) = one.writer.push(&[], &large).expect("no error") else { panic!("it found a descriptor") };
-    assert_eq!(error.os_error(), Some(libc::EMFILE));
-    limit(before.current);
     assert!(one.push(&[], &large));
     one.writer.publish();
-    limit(Some(lowest));
-    let error = other.reader.receive().expect_err("the buffer's descriptor can't be taken");
-    assert!(error.text().contains("ulimit -n"), "{error}");
+    let Payload::There(body) = other.wait().body else { panic!("it is large") };
+    assert!(!body.is_mapped(), "it found a descriptor");
 }
 
 #[test]
-fn a_process_without_descriptors_sends_later_and_says_why_it_cannot_receive() {
+fn a_process_without_descriptors_sends_through_the_socket() {
     let status = start("short").wait().expect("our child");
     assert!(status.success(), "{status}");
 }
