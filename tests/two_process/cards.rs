@@ -13,7 +13,7 @@ use crate::{
 /// How soon a channel must use a port that has come up.
 const PORT_USED: Duration = Duration::from_secs(35);
 
-/// Leaves the choice of ports to UCX, as a released peer does.
+/// Leaves the choice of ports to UCX, as `UCRPC_RAILS=ucx` does.
 const BY_UCX: (&str, &str) = ("UCRPC_RAILS", "ucx");
 
 pub(crate) fn trials() -> Vec<Trial> {

@@ -266,7 +266,7 @@ async fn an_abandoned_request_never_runs(bed: Bed) {
     assert_eq!(Seen::get(&seen.started), 0);
 }
 
-/// Like an earlier release, a server with a keepalive does not answer the client's question.
+/// A server with a keepalive does not answer the client's question.
 async fn clusters_and_keepalives_do_not_wait(bed: Bed) {
     let keepalive = config().keepalive(Keepalive::default());
     let (_server, _, address) = bed.serve(Server::builder());
