@@ -87,14 +87,20 @@ pub(crate) struct TraceContext {
     state: Option<Bytes>,
 }
 
+/// Joins all `tracestate` fields with commas, as W3C requires. `None` if there is none, or if they exceed [`MAX_STATE`].
+fn state_of(metadata: &Metadata) -> Option<Bytes> {
+    let fields: Vec<&[u8]> = metadata.iter().filter(|(key, _)| *key == STATE).map(|(_, value)| &value[..]).collect();
+    let len = fields.iter().map(|field| field.len() + 1).sum::<usize>().checked_sub(1)?;
+    (len <= MAX_STATE).then(|| fields.join(&b',').into())
+}
+
 thread_local! {
     static CURRENT: RefCell<Option<TraceContext>> = const { RefCell::new(None) };
 }
 
 impl TraceContext {
     pub(crate) fn of(metadata: &Metadata) -> Option<Self> {
-        let state = metadata.get_bytes(STATE).filter(|state| state.len() <= MAX_STATE).cloned();
-        Some(Self { parent: TraceParent::find(metadata)?, state })
+        Some(Self { parent: TraceParent::find(metadata)?, state: state_of(metadata) })
     }
 
     /// Exchanges `context` with that of this thread.
@@ -155,6 +161,20 @@ mod tests {
         ] {
             assert_eq!(TraceParent::parse(&bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn all_fields_of_the_state_are_joined_within_the_limit() {
+        let mut metadata = Metadata::new();
+        assert_eq!(state_of(&metadata), None);
+        for (key, value) in [(STATE, "a=1"), ("other", "x"), (STATE, "b=2,c=3")] {
+            metadata.append(key, value).unwrap();
+        }
+        assert_eq!(state_of(&metadata).unwrap(), "a=1,b=2,c=3");
+        metadata.append(STATE, vec![b'd'; MAX_STATE - 12]).unwrap();
+        assert_eq!(state_of(&metadata).unwrap().len(), MAX_STATE);
+        metadata.append(STATE, "").unwrap();
+        assert_eq!(state_of(&metadata), None);
     }
 
     #[test]

@@ -18,11 +18,15 @@ async fn nested_calls_pass_on_the_trace_in_both_forms() {
         for hops in ["", "brpc ", "brpc grpc ", "grpc brpc brpc "] {
             for (what, traced, untraced) in [
                 ("metadata traceparent", PARENT, "none"),
-                ("metadata tracestate", "a=1", "none"),
+                ("metadata tracestate", "a=1,b=2", "none"),
                 ("trace", "Some(42) Some(-7)", "None None"),
             ] {
                 let call = || client.ask(text(&format!("{hops}{what}")));
-                let with = call().trace_parent(TraceParent::parse(PARENT).unwrap()).metadata("tracestate", "a=1");
+                let mut states = ucrpc::Metadata::new();
+                // A direct call shows the handler's own metadata, in which the last field of a key counts.
+                let fields: &[&str] = if hops.is_empty() { &["a=1,b=2"] } else { &["a=1", "b=2"] };
+                fields.iter().for_each(|field| states.append("tracestate", *field).unwrap());
+                let with = call().all_metadata(states).trace_parent(TraceParent::parse(PARENT).unwrap());
                 assert_eq!(with.log_id(-7).await.unwrap().message, text(traced), "{hops}");
                 assert_eq!(call().await.unwrap().message, text(untraced), "{hops}");
             }
