@@ -10,6 +10,7 @@ pub const CASES: &[Case] = cases![
     real_dns_is_followed_and_an_absent_address_is_not_dialled,
     real_dns_may_be_frozen_or_have_both_families,
     real_dns_takes_no_open_server_away_with_a_stale_answer,
+    real_dns_moves_an_idle_channel_to_servers_that_start_late,
     real_dns_loses_no_call_in_a_rollout_of_the_manuals_manifest,
 ];
 
@@ -175,6 +176,30 @@ fn real_dns_takes_no_open_server_away_with_a_stale_answer(bed: &Bed) {
     let _c = serve(bed, "127.0.0.4", "c");
     calls_until_it_has(&channel, &[4]);
     comes_to(&channel, "c");
+}
+
+/// The list is long, so the channel dials its servers only on demand.
+fn real_dns_moves_an_idle_channel_to_servers_that_start_late(bed: &Bed) {
+    if !is_isolated(&[]) {
+        return;
+    }
+    let [old, new] = [1, 2].map(|net| (1..=20).map(|host| format!("127.0.{net}.{host}")).collect::<Vec<_>>());
+    let hosts = |addresses: &[String]| hosts_file(&addresses.iter().map(String::as_str).collect::<Vec<_>>());
+    let serve_all = |addresses: &[String], name| addresses.iter().map(|host| serve(bed, host, name)).collect();
+    let (dns, _old): (_, Vec<_>) = (Dnsmasq::with_hosts(&hosts(&old)), serve_all(&old, "old"));
+    let channel = follow(bed);
+    assert_eq!(call(&channel).blocking().unwrap().payload, "old");
+
+    dns.set_hosts(&hosts(&new));
+    eventually("a new address is dialled", || channel.stats().failed_connects > 0);
+    // Without calls, a channel counts as idle after two seconds.
+    std::thread::sleep(3 * SECOND);
+    let _new = serve_all(&new, "new");
+    eventually("the old servers are gone", || {
+        std::thread::sleep(20 * MS);
+        channel.health().iter().all(|server| new.contains(&server.address.host_port().unwrap().host))
+    });
+    assert_eq!(call(&channel).blocking().unwrap().payload, "new");
 }
 
 /// The seconds that follow `key` in the manifest of `docs/deploying.md`.

@@ -226,12 +226,7 @@ impl DiscoveryTask {
         let listed = self.is_dns.then(|| self.listed());
         for mut tracked in before.into_values() {
             if listed.as_ref().is_some_and(|listed| tracked.is_needed(listed, now)) {
-                if tracked.unlisted_since.is_none() {
-                    // Even an idle channel dials the new addresses now. Otherwise its next call would go to an old server.
-                    self.awake_until = now + IDLE_TIMEOUT;
-                    self.is_awake = true;
-                    tracked.unlisted_since = Some(now);
-                }
+                tracked.unlisted_since.get_or_insert(now);
                 self.servers.push(tracked);
                 continue;
             }
@@ -260,7 +255,8 @@ impl DiscoveryTask {
         if unlisted().next().is_none() {
             return false;
         }
-        self.is_unsettled = true;
+        // Even an idle channel dials the new addresses until one opens. Otherwise its next call would go to an old server.
+        (self.awake_until, self.is_awake, self.is_unsettled) = (now + IDLE_TIMEOUT, true, true);
         let listed = self.listed();
         unlisted().any(|tracked| !tracked.is_needed(&listed, now))
     }
