@@ -17,6 +17,7 @@ mod names;
 mod parallel;
 mod pick;
 mod policy;
+mod pool;
 mod report;
 mod resolver;
 mod ring;

@@ -33,6 +33,7 @@ use super::choice::Outcome;
 use super::endpoint::Endpoint;
 use super::events::Membership;
 use super::health::{Health, ServerState};
+use super::pool::{Pool, Readiness};
 use super::wait_queue::WaitQueue;
 use crate::client::connection::Conn;
 use crate::client::retry::Backoff;
@@ -128,14 +129,26 @@ struct Core {
     opening: Option<Observer>,
 }
 
+impl Core {
+    /// The subchannel's entry in its pool. `None` while a call has it.
+    fn readiness(&self) -> Option<Readiness> {
+        (!self.is_taken).then_some(match self.state {
+            State::Ready(..) => Readiness::Open,
+            State::Connecting(_) => Readiness::Opening,
+            State::Idle(_) => Readiness::Idle,
+            State::TransientFailure { .. } | State::Shutdown => Readiness::Down,
+        })
+    }
+}
+
 pub(crate) struct Subchannel {
     pub(crate) endpoint: Endpoint,
     /// Its place among the server's subchannels.
     pub(crate) number: u32,
     core: CachePadded<Mutex<Core>>,
     queue: Arc<WaitQueue<Picked>>,
-    /// A copy of the queue's, which saves the fast path a load.
-    is_pooled: bool,
+    /// Set if each call needs a connection to itself.
+    pool: Option<Arc<Pool>>,
     pub(crate) health: CachePadded<Health>,
     pub(crate) membership: Option<Membership>,
     /// In a cluster, it has carried a stream.
@@ -167,10 +180,11 @@ pub(crate) enum Found {
 }
 
 impl Subchannel {
-    pub(crate) fn new(
+    pub(super) fn new(
         endpoint: Endpoint,
         number: u32,
         queue: &Arc<WaitQueue<Picked>>,
+        pool: Option<Arc<Pool>>,
         membership: Option<Membership>,
     ) -> Arc<Self> {
         let core = Core {
@@ -190,7 +204,7 @@ impl Subchannel {
             number,
             core: Mutex::new(core).into(),
             queue: queue.clone(),
-            is_pooled: queue.is_pooled,
+            pool,
             health: CachePadded::default(),
             membership,
             has_streamed: AtomicBool::new(false),
@@ -201,6 +215,14 @@ impl Subchannel {
     #[inline]
     fn lock(&self) -> MutexGuard<'_, Core> {
         self.core.lock()
+    }
+
+    /// Applies a `change` of the state or of `is_taken`, and tells the pool.
+    fn update<T>(&self, core: &mut Core, change: impl FnOnce(&mut Core) -> T) -> T {
+        let before = core.readiness();
+        let result = change(core);
+        self.pool.iter().for_each(|pool| pool.update(self.number, before, core.readiness()));
+        result
     }
 
     /// Makes every transition, and tells those that wait for it. None leads out of `Shutdown`.
@@ -214,7 +236,7 @@ impl Subchannel {
         core.has_late_call = false;
         let is_news = !core.state.is_like(&next);
         let waiters = core.waiters.take_if(|_| !matches!(next, State::Connecting(..)));
-        let before = std::mem::replace(&mut core.state, next);
+        let before = self.update(&mut core, |core| std::mem::replace(&mut core.state, next));
         if let (State::Ready(conn, _), true) = (&before, is_news) {
             // Before anybody sees the new state, because calls that remember this connection do not take the lock.
             conn.retired.store(true, Ordering::Release);
@@ -254,14 +276,16 @@ impl Subchannel {
             return None;
         }
         let picked = Picked::new(core.state.usable(for_stream)?.clone(), self.number);
-        core.is_taken = self.is_pooled;
+        if self.pool.is_some() {
+            self.update(core, |core| core.is_taken = true);
+        }
         Some(picked)
     }
 
     /// An attempt is done with a pooled connection.
     #[inline(never)]
     fn put_back(&self) {
-        self.lock().is_taken = false;
+        self.update(&mut self.lock(), |core| core.is_taken = false);
         self.queue.wake_next();
     }
 
@@ -276,10 +300,6 @@ impl Subchannel {
             State::TransientFailure { cause, retried } => (ServerState::Down, Some(cause.clone()), *retried),
         };
         SubchannelSnapshot { state, since: core.since, conn, cause, requested }
-    }
-
-    pub(crate) fn is_taken(&self) -> bool {
-        self.lock().is_taken
     }
 
     pub(crate) fn is_down(&self) -> bool {
@@ -471,7 +491,7 @@ impl Drop for Picked {
         if self.is_timed.is_some() {
             self.report_cancelled();
         }
-        if self.conn.subchannel.is_pooled {
+        if self.conn.subchannel.pool.is_some() {
             self.conn.subchannel.put_back();
         }
     }

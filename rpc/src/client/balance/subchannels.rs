@@ -1,5 +1,6 @@
 //! The subchannels to one server, and how a call searches among them.
 
+use std::iter::successors;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -7,6 +8,7 @@ use ucrpc_transport::__private::peer;
 
 use super::endpoint::Endpoint;
 use super::events::Membership;
+use super::pool::Pool;
 use super::subchannel::{Connector, Found, Picked, Subchannel, SubchannelSnapshot};
 use super::wait_queue::WaitQueue;
 
@@ -68,16 +70,18 @@ pub(crate) struct Subchannels {
     turn: AtomicUsize,
     /// Each call needs a connection to itself.
     pub(crate) is_pooled: bool,
+    pool: Option<Arc<Pool>>,
 }
 
 impl Subchannels {
     pub(crate) fn new(to: &Endpoint, count: usize, queue: &Arc<WaitQueue<Picked>>, of: Option<&Membership>) -> Self {
-        let subchannel = |number| Subchannel::new(to.clone(), number, queue, of.cloned());
-        Self { all: (0..).take(count).map(subchannel).collect(), ..Self::none(queue.is_pooled) }
+        let pool = queue.is_pooled.then(|| Arc::new(Pool::new(count)));
+        let subchannel = |number| Subchannel::new(to.clone(), number, queue, pool.clone(), of.cloned());
+        Self { all: (0..).take(count).map(subchannel).collect(), pool, ..Self::none(queue.is_pooled) }
     }
 
     pub(crate) fn none(is_pooled: bool) -> Self {
-        Self { all: Vec::new(), turn: AtomicUsize::new(0), is_pooled }
+        Self { all: Vec::new(), turn: AtomicUsize::new(0), is_pooled, pool: None }
     }
 
     pub(crate) fn shut_down(&self) {
@@ -106,13 +110,12 @@ impl Subchannels {
     /// Whether a call can have a connection, perhaps after opening it.
     #[inline(never)]
     pub(crate) fn any_free(&self) -> bool {
-        !self.is_pooled || self.all.iter().any(|subchannel| !subchannel.is_taken() && !subchannel.is_down())
+        self.pool.as_ref().is_none_or(|pool| pool.any_up())
     }
 
-    /// All subchannels, starting with the one whose turn it is. Shared connections take turns. A pool prefers its first
-    /// connections, so that it opens no more than needed.
+    /// All subchannels of shared connections, starting with the one whose turn it is.
     fn in_turn(&self) -> impl Iterator<Item = &Arc<Subchannel>> {
-        let first = if self.is_pooled { 0 } else { self.turn.load(Ordering::Relaxed) % self.all.len() };
+        let first = self.turn.load(Ordering::Relaxed) % self.all.len();
         self.all[first..].iter().chain(&self.all[..first])
     }
 
@@ -124,29 +127,35 @@ impl Subchannels {
     }
 
     pub(crate) fn pick_open(&self, inner: &dyn Connector, search: &mut Search) -> Option<Picked> {
-        for subchannel in self.in_turn().filter(|subchannel| !search.has_tried(subchannel.number)) {
-            if let Some(picked) = subchannel.pick(search.waits_for_upgrade()) {
-                search.add(subchannel.number);
-                return Some(picked);
+        let for_stream = search.waits_for_upgrade();
+        let pick = |subchannel: &Arc<Subchannel>| {
+            if search.has_tried(subchannel.number) {
+                return None;
             }
-            if !self.is_pooled {
+            let picked = subchannel.pick(for_stream);
+            if picked.is_none() && !self.is_pooled {
                 // Open it for later calls.
-                subchannel.connect(inner, search.waits_for_upgrade());
+                subchannel.connect(inner, for_stream);
             }
-        }
-        None
+            picked
+        };
+        let picked = match &self.pool {
+            Some(pool) => successors(pool.next_open(0), |number| pool.next_open(number + 1))
+                .find_map(|number| pick(&self.all[number as usize])),
+            None => self.in_turn().find_map(pick),
+        };
+        picked.inspect(|picked| search.add(picked.tried))
     }
 
-    /// Asks all subchannels for a connection. Those that reach the server come first, and among them those that the call has not
+    /// Asks the best subchannel for a connection. Those that reach the server come first, and among them those that the call has not
     /// tried.
     pub(crate) fn find(&self, inner: &dyn Connector, search: &mut Search, waiter: u64) -> Found {
         if let Some(picked) = self.pick_open(inner, search) {
             return Found::Open(picked);
         }
-        let mut order: Vec<_> = self.in_turn().collect();
-        order.sort_by_cached_key(|subchannel| (subchannel.is_down(), search.has_tried(subchannel.number)));
-        for subchannel in order {
+        while let Some(subchannel) = self.to_ask(search) {
             match subchannel.find(inner, search.waits_for_upgrade(), waiter) {
+                // Another call was quicker, so the pool now names another subchannel.
                 Found::Taken => {}
                 Found::Opening => {
                     if search.is_late {
@@ -161,5 +170,13 @@ impl Subchannels {
             }
         }
         Found::Taken
+    }
+
+    /// `None` if calls have taken all of a pool.
+    fn to_ask(&self, search: &Search) -> Option<&Arc<Subchannel>> {
+        match &self.pool {
+            Some(pool) => pool.best(|number| search.has_tried(number)).map(|number| &self.all[number as usize]),
+            None => self.in_turn().min_by_key(|subchannel| (subchannel.is_down(), search.has_tried(subchannel.number))),
+        }
     }
 }
