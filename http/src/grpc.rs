@@ -18,7 +18,7 @@ use hyper::{
 };
 
 pub use self::{
-    channel::{GrpcChannel, GrpcChannelBuilder},
+    channel::{GrpcCall, GrpcChannel, GrpcChannelBuilder},
     status::GrpcCode,
     trailers::GrpcTrailers,
 };

@@ -89,7 +89,7 @@ use ucrpc_transport::{Connection, framing::Framer};
 
 pub use self::config::Http;
 #[cfg(feature = "grpc")]
-pub use self::grpc::{GrpcChannel, GrpcChannelBuilder, GrpcCode, GrpcTrailers};
+pub use self::grpc::{GrpcCall, GrpcChannel, GrpcChannelBuilder, GrpcCode, GrpcTrailers};
 use self::{http1::Http1, visit::Visit};
 
 impl Protocol for Http {

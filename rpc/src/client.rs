@@ -4,7 +4,7 @@ mod answers;
 mod attempts;
 pub(crate) mod balance;
 mod builder;
-mod call;
+pub(crate) mod call;
 mod channel;
 mod channel_call;
 mod connection;

@@ -249,7 +249,6 @@ fn a_panic_in_a_task_ends_only_that_task() {
     bed.finish();
 }
 
-/// All hooks of a channel run on the caller's thread, so the caller gets their panics.
 struct Jumpy;
 
 impl ClientInterceptor for Jumpy {
@@ -264,7 +263,7 @@ impl ClientInterceptor for Jumpy {
 }
 
 #[test]
-fn a_panic_in_a_channels_hook_reaches_its_caller_and_the_channel_still_works() {
+fn a_panic_in_a_channels_hook_ends_only_its_call_and_the_channel_still_works() {
     let service = Closures::default().with("second", |context, _| {
         Box::pin(std::future::ready(Reply { result: Err(Code::EINTERNAL.into()), context }))
     });
@@ -278,7 +277,8 @@ fn a_panic_in_a_channels_hook_reaches_its_caller_and_the_channel_still_works() {
     for (method, message) in [("first", ""), ("echo", "bad"), ("second", "")] {
         let own = channel.clone();
         let caller = std::thread::spawn(move || call(&own, method, message.as_bytes()));
-        assert!(caller.join().is_err(), "{method} {message}");
+        // An interceptor's panic fails the call, and that of a retry policy reaches the caller.
+        assert_eq!(caller.join().ok(), (method != "second").then_some(Err(Code::EINTERNAL)), "{method} {message}");
         assert_eq!(call(&channel, "echo", b"good"), Ok(Bytes::from_static(b"good")));
         assert_eq!((channel.stats().in_flight, channel.stats().connects), (0, 1));
     }

@@ -5,16 +5,18 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use testkit::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Service, UNTIL_OPEN, Way, echo_server::Echo};
 use testkit::wait::eventually;
-use ucrpc::raw::{client::RawCaller, service::StreamOffer, streaming::StreamConfig, tower::Layered};
+use ucrpc::raw::{call::MethodName, client::RawCaller, service::StreamOffer, streaming::StreamConfig, tower::Layered};
 use ucrpc::{
-    CallContext, ClientInterceptor, Code, EndedClientCall, Metadata, RawCall, RawResponse, Reply, RetryOn, RetryPolicy,
-    Server, ServerInterceptor, Status, Streaming,
+    Call, CallContext, Channel, ClientInterceptor, Code, EndedClientCall, Metadata, RawCall, RawResponse, Reply,
+    RetryOn, RetryPolicy, Server, ServerInterceptor, Status, Streaming,
 };
 
 use crate::bed::{Bed, Case, cases};
 
 pub const CASES: &[Case] = cases![
     an_interceptor_sees_each_call_end_once,
+    a_panic_of_one_interceptor_fails_the_call_and_the_others_see_that,
+    an_interceptor_and_the_counter_see_a_response_that_cannot_be_decoded,
     an_interceptor_and_the_counter_see_how_each_typed_stream_ends,
     an_interceptor_and_the_counter_see_how_each_stream_of_bytes_ends,
     a_call_that_the_server_rejects_did_not_run,
@@ -87,6 +89,58 @@ fn an_interceptor_sees_each_call_end_once(bed: &Bed) {
     drop(client.echo(EchoRequest { sleep_ms: UNTIL_OPEN, ..good() }).into_future());
     assert_eq!(log.take(), "response ECANCELED, Echo ECANCELED");
     assert_eq!(client.caller().stats().failed, 2);
+}
+
+/// Panics in the method that it names.
+struct PanicsIn(&'static str);
+
+impl ClientInterceptor for PanicsIn {
+    fn request(&self, _: &mut RawCall) -> Result<(), Status> {
+        assert_ne!(self.0, "request");
+        Ok(())
+    }
+
+    fn response(&self, _: &mut Result<RawResponse, Status>) {
+        assert_ne!(self.0, "response");
+    }
+}
+
+fn a_panic_of_one_interceptor_fails_the_call_and_the_others_see_that(bed: &Bed) {
+    let (server, log) = (echo_server(bed), Log::default());
+    for method in ["request", "response"] {
+        let channel = bed.channel(&server).interceptor(log.clone()).interceptor(PanicsIn(method));
+        let client = EchoClient::new(channel.connect_lazy().unwrap());
+        let status = client.echo(good()).blocking().unwrap_err();
+        assert_eq!((status.code(), log.take().as_str()), (Code::EINTERNAL, "response EINTERNAL, Echo EINTERNAL"));
+        assert!(method == "request" || !status.did_not_run());
+        client.list(good()).blocking().unwrap_err();
+        assert_eq!(log.take(), "response EINTERNAL, List EINTERNAL");
+    }
+}
+
+fn an_interceptor_and_the_counter_see_a_response_that_cannot_be_decoded(bed: &Bed) {
+    // The payload is the response's first field, so it does not decode as a number.
+    fn call<Req, Resp>(channel: &Channel, method: &'static str, request: Req) -> Call<Channel, Req, Resp> {
+        Call::new(channel.clone(), MethodName::from_static("ucrpc.example.Echo", method), request)
+    }
+    let (server, log) = (echo_server(bed), Log::default());
+    let channel = bed.channel(&server).interceptor(log.clone()).connect_lazy().unwrap();
+    let ended = |status: Status, seen: &str, failed: u64| {
+        assert_eq!((status.code(), log.take().as_str(), channel.stats().failed), (Code::ERESPONSE, seen, failed));
+    };
+
+    // The first call waits for the connection, and the second does not.
+    for failed in [1, 2] {
+        ended(call::<_, u64>(&channel, "Echo", good()).blocking().unwrap_err(), "response ok, Echo ERESPONSE", failed);
+    }
+    let upload = call::<_, u64>(&channel, "Join", Streaming::iter([Ok(good())]));
+    ended(upload.blocking().unwrap_err(), "response ok, Join ERESPONSE", 3);
+    let mut replies = call::<_, Streaming<u64>>(&channel, "List", good()).blocking().unwrap();
+    ended(replies.blocking_next().unwrap().unwrap_err(), "response ok, List ERESPONSE", 4);
+
+    let plain = bed.channel(&server).connect_lazy().unwrap();
+    call::<_, u64>(&plain, "Echo", good()).blocking().unwrap_err();
+    assert_eq!(plain.stats().failed, 1);
 }
 
 fn read_all(mut replies: Streaming<EchoResponse>) {

@@ -12,20 +12,23 @@ mod upload;
 
 use std::{
     fmt,
-    pin::pin,
+    future::poll_fn,
+    pin::{Pin, pin},
     sync::Arc,
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures_util::{
-    future::{Either, select},
+    future::{BoxFuture, Either, select},
     stream::unfold,
 };
+use prost::Message;
 use ucrpc_rpc::{
-    __private::{CallEnd, Interceptors, Seen},
+    __private::{CallEnd, Interceptors, Seen, decode_response, decode_response_message},
     Deadline, IntoAddress, Place, Status, Streaming,
-    call::{CallStats, RawResponse},
+    call::{CallStats, RawResponse, Response},
     client::{RawCall, RawCaller, StreamingCall},
     streaming::{RawRequests, StreamCaller},
 };
@@ -100,52 +103,29 @@ impl GrpcChannel {
         }
     }
 
-    fn for_one(&self, mut call: RawCall, requests: Option<RawRequests>) -> StreamingCall<RawResponse> {
+    fn for_one(&self, mut call: RawCall, requests: Option<RawRequests>) -> GrpcCall {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         if requests.is_none() {
             call.options.deadline = self.or_timeout(call.options.deadline);
         }
-        Box::pin(async move {
+        GrpcCall(Box::pin(async move {
             let (deadline, stats) = (call.options.deadline, &mut watch.stats);
             let work = async {
                 passed?;
                 Exchange::open(&channel, call, requests, stats).await?.only(stats).await
             };
             let result = channel.within(deadline, work).await;
-            let result = watch.respond(result);
-            watch.end.report(result.as_ref().map(drop));
-            result
-        })
-    }
-}
-
-impl RawCaller for GrpcChannel {
-    type Future = StreamingCall<RawResponse>;
-
-    fn call(&self, call: RawCall) -> Self::Future {
-        self.for_one(call, None)
+            (watch.respond(result), watch)
+        }))
     }
 
-    /// # Panics
-    ///
-    /// On the thread of the channel's dispatcher, because it would wait for itself.
-    fn block_on<F: Future>(&self, future: F) -> F::Output {
-        Place::from(&self.0.link.dispatcher).block_on(future)
-    }
-}
-
-/// A call in which both sides stream is ready as soon as it is sent, and its [`Streaming::response`] has no metadata:
-/// many servers send no headers before they have a request. [`Streaming::headers`] has them later.
-impl StreamCaller for GrpcChannel {
-    fn call_for_one(&self, call: RawCall, requests: RawRequests) -> StreamingCall<RawResponse> {
-        self.for_one(call, Some(requests))
-    }
-
-    fn call_for_many(
+    /// Starts a call that gets a stream. `decode` turns each reply into what the caller gets.
+    fn for_many<T: Send + 'static>(
         &self,
         mut call: RawCall,
         requests: Option<RawRequests>,
-    ) -> StreamingCall<(RawResponse, Streaming<Bytes>)> {
+        decode: fn(Bytes) -> Result<T, Status>,
+    ) -> StreamingCall<(RawResponse, Streaming<T>)> {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         Box::pin(async move {
             let (deadline, mut opened) = (call.options.deadline, None);
@@ -164,11 +144,99 @@ impl StreamCaller for GrpcChannel {
                     Some(exchange) => watch.channel.within(deadline, exchange.next()).await.transpose(),
                     None => None,
                 };
+                let message = message.map(|message| message.and_then(decode));
                 watch.end.watch(&message);
                 Some((message?, (exchange, watch)))
             };
             Ok((response, Streaming::new(unfold((opened, watch), next)).with_late_metadata(metadata)))
         })
+    }
+}
+
+/// A call of a [`GrpcChannel`] in progress. Dropping it cancels the call.
+#[must_use = "dropping it cancels the call"]
+pub struct GrpcCall(BoxFuture<'static, (Result<RawResponse, Status>, Watch)>);
+
+impl GrpcCall {
+    /// Ready with what `decode` makes of the response. The interceptors see that result as the call's end.
+    fn poll_with<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        decode: fn(RawResponse) -> Result<T, Status>,
+    ) -> Poll<Result<T, Status>> {
+        let (result, mut watch) = ready!(self.0.as_mut().poll(cx));
+        let result = result.and_then(decode);
+        watch.end.report(result.as_ref().map(drop));
+        Poll::Ready(result)
+    }
+}
+
+impl Future for GrpcCall {
+    type Output = Result<RawResponse, Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_with(cx, Ok)
+    }
+}
+
+impl fmt::Debug for GrpcCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcCall").finish_non_exhaustive()
+    }
+}
+
+impl RawCaller for GrpcChannel {
+    type Future = GrpcCall;
+
+    fn call(&self, call: RawCall) -> Self::Future {
+        self.for_one(call, None)
+    }
+
+    fn poll_decoded<M: Message + Default>(
+        call: &mut GrpcCall,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        call.poll_with(cx, decode_response)
+    }
+
+    /// # Panics
+    ///
+    /// On the thread of the channel's dispatcher, because it would wait for itself.
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        Place::from(&self.0.link.dispatcher).block_on(future)
+    }
+}
+
+/// A call in which both sides stream is ready as soon as it is sent, and its [`Streaming::response`] has no metadata:
+/// many servers send no headers before they have a request. [`Streaming::headers`] has them later.
+impl StreamCaller for GrpcChannel {
+    fn call_for_one(&self, call: RawCall, requests: RawRequests) -> StreamingCall<RawResponse> {
+        Box::pin(self.for_one(call, Some(requests)))
+    }
+
+    fn call_for_many(
+        &self,
+        call: RawCall,
+        requests: Option<RawRequests>,
+    ) -> StreamingCall<(RawResponse, Streaming<Bytes>)> {
+        self.for_many(call, requests, Ok)
+    }
+
+    fn decode_one<T: Message + Default + 'static>(
+        &self,
+        call: RawCall,
+        requests: RawRequests,
+    ) -> StreamingCall<Response<T>> {
+        let mut call = self.for_one(call, Some(requests));
+        Box::pin(poll_fn(move |cx| call.poll_with(cx, decode_response)))
+    }
+
+    fn decode_many<T: Message + Default + 'static>(
+        &self,
+        call: RawCall,
+        requests: Option<RawRequests>,
+    ) -> StreamingCall<(RawResponse, Streaming<T>)> {
+        self.for_many(call, requests, decode_response_message)
     }
 }
 

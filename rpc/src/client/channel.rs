@@ -1,14 +1,17 @@
 //! The handle through which a program calls its servers.
 
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use prost::Message;
 use ucrpc_transport::ConnectionInfo;
 
 use super::call::{RawCall, RawCaller};
 use super::channel_call::ChannelCall;
 use super::inner::ChannelInner;
 use super::stats::ChannelStats;
+use crate::call::Response;
 use crate::{Deadline, Status};
 
 /// How a channel uses connections.
@@ -125,6 +128,14 @@ impl RawCaller for Channel {
     #[inline]
     fn into_call(self, call: RawCall) -> ChannelCall {
         ChannelCall::start(self.inner, call, None)
+    }
+
+    #[inline(always)]
+    fn poll_decoded<M: Message + Default>(
+        call: &mut ChannelCall,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        call.poll_decoded(cx)
     }
 
     /// Runs a future to its end, and parks this thread between polls.

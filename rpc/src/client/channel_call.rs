@@ -5,18 +5,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use prost::Message;
 #[cfg(feature = "tower")]
 use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::__private::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::balance::LastConnection;
-use super::call::RawCall;
+use super::call::{RawCall, decode_polled};
 use super::ending::CallEnd;
 use super::inner::ChannelInner;
 use super::mailbox::Mailbox;
 use crate::Status;
-use crate::call::RawResponse;
+use crate::call::{RawResponse, Response};
 use crate::moves::fill;
 use crate::streams::Owner;
 
@@ -86,16 +87,32 @@ impl ChannelCall {
         self.state()?.take_end(has_opened)
     }
 
+    /// Polls the call, and decodes its response before the interceptors and counters learn how it has ended.
+    #[inline(always)]
+    pub(super) fn poll_decoded<M: Message + Default>(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        let polled = match self.state() {
+            Some(state) => {
+                state.is_typed = true;
+                state.poll(cx)
+            }
+            None => self.poll_without_state(cx, true),
+        };
+        decode_polled(polled, |result| self.state().into_iter().for_each(|state| state.end_decoded(result)))
+    }
+
     /// Takes the state back when the request has left.
     #[cold]
-    fn poll_without_state(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+    fn poll_without_state(&mut self, cx: &mut Context<'_>, is_typed: bool) -> Poll<Result<RawResponse, Status>> {
         #[cfg(feature = "tower")]
         if let Some(streaming) = &self.streaming {
             return streaming.lock().as_mut().poll(cx);
         }
         let (Some(boxed), Some(unsent)) = (&mut self.boxed, &self.unsent) else { unreachable!("one has the state") };
         let state = boxed.state.insert(ready!(unsent.poll(cx)));
-        self.unsent = None;
+        (self.unsent, state.is_typed) = (None, is_typed);
         state.poll(cx)
     }
 }
@@ -107,7 +124,7 @@ impl Future for ChannelCall {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match self.state() {
             Some(state) => state.poll(cx),
-            None => self.poll_without_state(cx),
+            None => self.poll_without_state(cx, false),
         }
     }
 }

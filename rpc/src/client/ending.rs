@@ -1,11 +1,10 @@
 //! Reports how a call has ended, to the channel's interceptors and counters. A stream does so long after its response.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::interceptor::{ClientInterceptor, EndedClientCall, Interceptors, Seen, dropped_call};
+use super::interceptor::{ClientInterceptor, EndedClientCall, Interceptors, Seen, dropped_call, guarded};
 use super::stats::Counters;
 use crate::Status;
 use crate::call::MethodName;
@@ -21,9 +20,7 @@ pub(super) fn show_end(
     let call = EndedClientCall { method, result, latency };
     for interceptor in interceptors.iter().rev() {
         // The call has its result already, and this may run in a destructor, where a second panic would end the process.
-        if catch_unwind(AssertUnwindSafe(|| interceptor.end(&call))).is_err() {
-            log!(error, "an interceptor panicked at the end of a call");
-        }
+        let _ = guarded(|| interceptor.end(&call));
     }
 }
 

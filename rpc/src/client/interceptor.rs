@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::RawCall;
-use crate::Status;
 use crate::call::{CallStats, MethodName, RawResponse};
+use crate::{Code, Status};
 
 /// Runs around each call of a channel: for credentials, metadata, metrics.
 ///
 /// For each call, [`request`](Self::request), [`response`](Self::response) and [`end`](Self::end) run exactly once, unless
-/// another interceptor has refused the call before.
+/// another interceptor has refused the call before. A panic in `request` or `response` fails the call with
+/// [`EINTERNAL`](crate::Code::EINTERNAL), which the other interceptors see like any error.
 ///
 /// An interceptor runs on the caller's thread, so it must not block, and its methods are not `async`. Work that waits, such as
 /// fetching a token, belongs in a tower layer or before the call.
@@ -35,6 +36,9 @@ pub trait ClientInterceptor: Send + Sync + 'static {
     }
 
     /// Runs at the end of the call, after every interceptor's [`response`](Self::response), in reverse order. A panic is logged.
+    ///
+    /// The result is the one that the channel's caller gets, so it includes a response that cannot be decoded. If that caller is a
+    /// `Group`, a `Parallel` or a tower layer, the response has not been decoded yet.
     ///
     /// A call with a stream ends when its caller gets the end of the replies, an error, or the response to an upload, or
     /// when it drops the stream. A [`ByteStream`](crate::streaming::ByteStream) ends when its reader gets the end, or when both
@@ -67,7 +71,7 @@ pub(super) fn dropped_call() -> Status {
 pub struct Interceptors(Vec<Arc<dyn ClientInterceptor>>);
 
 /// How many interceptors have seen a call begin, and not yet its response.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Seen(usize);
 
 impl Seen {
@@ -99,7 +103,7 @@ impl Interceptors {
     #[inline]
     pub fn begin(&self, call: &mut RawCall) -> (Seen, Result<(), Status>) {
         for (index, interceptor) in self.0.iter().enumerate() {
-            if let Err(status) = interceptor.request(call) {
+            if let Err(status) = guarded(|| interceptor.request(call)).flatten() {
                 return (Seen(index + 1), Err(status));
             }
         }
@@ -109,7 +113,11 @@ impl Interceptors {
     /// Shows the response of the call. The interceptors may change its result.
     #[inline]
     pub fn end(&self, seen: &mut Seen, result: &mut Result<RawResponse, Status>) {
-        self.0[..std::mem::take(&mut seen.0)].iter().rev().for_each(|interceptor| interceptor.response(result));
+        for interceptor in self.0[..std::mem::take(&mut seen.0)].iter().rev() {
+            if let Err(status) = guarded(|| interceptor.response(result)) {
+                *result = Err(status);
+            }
+        }
     }
 
     /// Tells the interceptors that the caller has dropped the call, unless they have seen its response.
@@ -122,10 +130,15 @@ impl Interceptors {
 
     #[cold]
     fn cancel(&self, seen: &mut Seen, stats: CallStats) {
-        let mut result = Err(dropped_call().with_stats(stats));
-        // If this thread is panicking already, a second panic would end the process.
-        if catch_unwind(AssertUnwindSafe(|| self.end(seen, &mut result))).is_err() {
-            log!(error, "an interceptor panicked after its call was dropped");
-        }
+        self.end(seen, &mut Err(dropped_call().with_stats(stats)));
     }
+}
+
+/// Runs a method of an interceptor, and turns its panic into an error. The panic hook has reported the text.
+#[inline]
+pub(super) fn guarded<T>(method: impl FnOnce() -> T) -> Result<T, Status> {
+    catch_unwind(AssertUnwindSafe(method)).map_err(|_| {
+        log!(error, "an interceptor of a channel panicked");
+        Status::new(Code::EINTERNAL, "an interceptor of the channel panicked during this call")
+    })
 }

@@ -6,11 +6,11 @@ use std::task::{Context, Poll, ready};
 use prost::Message;
 
 use super::attempts::Opens;
+use super::call::decode_response;
 use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::channel_call::ChannelCall;
 use super::ending::CallEnd;
-use crate::call::decode::decode_response_message;
 use crate::call::{RawResponse, Response};
 use crate::streaming::{ByteStream, StreamConfig};
 use crate::{Code, Status};
@@ -108,8 +108,9 @@ impl<Req: Message, Resp: Message + Default> Call<Channel, Req, Resp> {
     /// As the call itself; [`Code::EREQUEST`] if the server did not accept the stream.
     pub async fn open_stream(self, config: StreamConfig) -> Result<(Response<Resp>, ByteStream), Status> {
         let (channel, call) = self.into_raw()?;
-        let (mut raw, stream) = channel.open_raw(call, config).await?;
-        let message = decode_response_message(std::mem::take(&mut raw.message))?;
-        Ok((Response { message, raw }, stream))
+        let mut opening = channel.open_raw(call, config);
+        let (raw, stream, mut end) = std::future::poll_fn(move |cx| opening.poll_open(cx)).await?;
+        let response = decode_response(raw).inspect_err(|status| end.report(Err(status)))?;
+        Ok((response, stream.on_end(move |result| end.report(result))))
     }
 }

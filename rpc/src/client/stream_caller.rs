@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 
+use super::call::decode_response;
 use super::{Call, RawCall, RawCaller, StreamingCall};
 use crate::Status;
-use crate::call::decode::{decode_response_message, decode_streamed_response};
+use crate::call::decode::decode_streamed_response;
 use crate::call::{RawResponse, Response};
 use crate::streaming::{Streaming, batches};
 use crate::wire::MessageBuf;
@@ -28,6 +29,33 @@ pub trait StreamCaller: RawCaller {
         call: RawCall,
         requests: Option<RawRequests>,
     ) -> StreamingCall<(RawResponse, Streaming<Bytes>)>;
+
+    /// Does the same as [`Self::call_for_one`], and decodes the response. A channel reports the call's end only after that.
+    #[doc(hidden)]
+    fn decode_one<T: Message + Default + 'static>(
+        &self,
+        call: RawCall,
+        requests: RawRequests,
+    ) -> StreamingCall<Response<T>> {
+        let started = self.call_for_one(call, requests);
+        Box::pin(async move { decode_response(started.await?) })
+    }
+
+    /// Does the same as [`Self::call_for_many`], and decodes the replies. A channel reports a bad one as the call's end.
+    #[doc(hidden)]
+    fn decode_many<T: Message + Default + 'static>(
+        &self,
+        call: RawCall,
+        requests: Option<RawRequests>,
+    ) -> StreamingCall<(RawResponse, Streaming<T>)> {
+        let started = self.call_for_many(call, requests);
+        Box::pin(async move {
+            let (response, mut messages) = started.await?;
+            let late = messages.late_metadata();
+            let decoded = Streaming::decode(decode_streamed_response, move |cx| Pin::new(&mut messages).poll_next(cx));
+            Ok((response, decoded.with_late_metadata(late)))
+        })
+    }
 }
 
 /// The server streams.
@@ -36,7 +64,7 @@ impl<C: StreamCaller, Req: Message, T: Message + Default + 'static> IntoFuture f
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        decoded(self.into_raw().map(|(caller, call)| caller.call_for_many(call, None)))
+        replies(self.into_raw().map(|(caller, call)| caller.decode_many(call, None)))
     }
 }
 
@@ -48,11 +76,8 @@ impl<C: StreamCaller, Req: Message + 'static, T: Message + Default + 'static> In
     type IntoFuture = StreamingCall<Response<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let started = encoded(self).map(|(caller, requests, call)| caller.call_for_one(call, requests));
-        Box::pin(async move {
-            let mut raw = started?.await?;
-            Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
-        })
+        let started = encoded(self).map(|(caller, requests, call)| caller.decode_one(call, requests));
+        Box::pin(async move { started?.await })
     }
 }
 
@@ -64,7 +89,7 @@ impl<C: StreamCaller, Req: Message + 'static, T: Message + Default + 'static> In
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        decoded(encoded(self).map(|(caller, requests, call)| caller.call_for_many(call, Some(requests))))
+        replies(encoded(self).map(|(caller, requests, call)| caller.decode_many(call, Some(requests))))
     }
 }
 
@@ -75,13 +100,8 @@ fn encoded<C, Req: Message + 'static, Resp>(
     Ok((caller, Streaming::from_batches(Streaming::poll_fn(batches(requests))), call))
 }
 
-fn decoded<T: Message + Default + 'static>(
-    started: Result<StreamingCall<(RawResponse, Streaming<Bytes>)>, Status>,
+fn replies<T: 'static>(
+    started: Result<StreamingCall<(RawResponse, Streaming<T>)>, Status>,
 ) -> StreamingCall<Streaming<T>> {
-    Box::pin(async move {
-        let (response, mut messages) = started?.await?;
-        let late = messages.late_metadata();
-        let decoded = Streaming::decode(decode_streamed_response, move |cx| Pin::new(&mut messages).poll_next(cx));
-        Ok(decoded.with_response(response).with_late_metadata(late))
-    })
+    Box::pin(async move { started?.await.map(|(response, replies)| replies.with_response(response)) })
 }

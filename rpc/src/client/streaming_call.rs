@@ -9,12 +9,13 @@ use prost::Message;
 use ucrpc_transport::{Error, ErrorKind};
 
 use super::attempts::Opens;
+use super::call::decode_response;
 use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::ending::CallEnd;
 use super::open_stream::OpenStream;
 use crate::alarm::Alarm;
-use crate::call::decode::{decode_response_message, decode_streamed_response};
+use crate::call::decode::decode_streamed_response;
 use crate::call::{RawResponse, Response};
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
 use crate::streams::{BatchControl, StreamCore, StreamEnd};
@@ -53,8 +54,7 @@ where
         let opening = open_for_requests(self, true);
         Box::pin(async move {
             let (requests, opening) = opening?;
-            let mut raw = opening.await?.upload(requests).await?;
-            Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
+            opening.await?.upload(requests, decode_response).await
         })
     }
 }
@@ -127,10 +127,14 @@ impl Opened {
         self.replies.decode(self.response, self.end)
     }
 
-    /// Continues a call in which the client streams, up to its response.
-    pub(crate) async fn upload<Req: Message>(self, requests: Streaming<Req>) -> Result<RawResponse, Status> {
+    /// Continues a call in which the client streams, up to its response, which `decode` turns into the caller's result.
+    pub(crate) async fn upload<Req: Message, T>(
+        self,
+        requests: Streaming<Req>,
+        decode: fn(RawResponse) -> Result<T, Status>,
+    ) -> Result<T, Status> {
         let Self { response, replies, writer, mut end } = self;
-        let result = Self::send_and_wait(response, replies, writer, requests).await;
+        let result = Self::send_and_wait(response, replies, writer, requests).await.and_then(decode);
         end.report(result.as_ref().map(drop));
         result
     }

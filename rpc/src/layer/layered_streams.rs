@@ -8,7 +8,7 @@ use ucrpc_transport::__private::Mutex;
 use super::opener::Opener;
 use super::tower::Layered;
 use crate::call::Response;
-use crate::call::decode::decode_response_message;
+use crate::client::call::decode_response;
 use crate::client::streaming_call::Opened;
 use crate::client::{Call, RawCall, RawCaller, StreamingCall};
 use crate::streaming::Streaming;
@@ -48,8 +48,7 @@ where
         Box::pin(async move {
             let (layers, requests, mut call) = parts?;
             attach_upload(&mut call, requests);
-            let mut raw = layers.into_call(call).await?;
-            Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
+            decode_response(layers.into_call(call).await?)
         })
     }
 }
@@ -113,7 +112,7 @@ fn attach_upload<Req: Message + 'static>(call: &mut RawCall, requests: Streaming
             }
             let opened = Opened::open(channel, call, true).await?;
             let requests = unsent.lock().take().ok_or_else(repeated)?;
-            opened.upload(requests).await
+            opened.upload(requests, Ok).await
         })
     });
 }

@@ -68,6 +68,14 @@ impl RawCaller for Part {
         self.channel.call(call)
     }
 
+    #[inline(always)]
+    fn poll_decoded<M: Message + Default>(
+        call: &mut ChannelCall,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        call.poll_decoded(cx)
+    }
+
     fn block_on<F: Future>(&self, future: F) -> F::Output {
         self.channel.block_on(future)
     }

@@ -263,6 +263,23 @@ async fn interceptors_see_how_each_stream_ends() {
     let mut replies = client.chat(Streaming::iter([Err(Status::not_found("no note"))])).await.unwrap();
     let status = replies.next().await.unwrap().unwrap_err();
     ended("Chat", Some(status.code()));
+
+    // A note begins with its payload, so it does not decode as a number.
+    fn call<Req, Resp>(client: &Client, method: &'static str, request: Req) -> ucrpc::Call<GrpcChannel, Req, Resp> {
+        ucrpc::Call::new(
+            client.caller().clone(),
+            ucrpc::raw::call::MethodName::from_static("interop.Mirror", method),
+            request,
+        )
+    }
+    call::<_, u64>(&client, "Echo", note("a")).await.unwrap_err();
+    ended("Echo", Some(Code::ERESPONSE));
+    call::<_, u64>(&client, "Join", Streaming::iter([Ok(note("a"))])).await.unwrap_err();
+    ended("Join", Some(Code::ERESPONSE));
+    let mut replies = call::<_, Streaming<u64>>(&client, "Repeat", Note { count: 2, ..note("a") }).await.unwrap();
+    replies.next().await.unwrap().unwrap_err();
+    ended("Repeat", Some(Code::ERESPONSE));
+    assert!(replies.next().await.is_none());
 }
 
 #[tokio::test]
