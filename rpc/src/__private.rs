@@ -17,7 +17,7 @@ pub use crate::codec::checksum::crc32c_value;
 pub use crate::codec::compress::{CompressError, DecompressError};
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::service::Registry;
-pub use crate::side::{force_flows, ignore_stalls};
+pub use crate::side::{force_flows, skip_side_pauses};
 pub use crate::streaming::message_batch::MessageBatch;
 pub use crate::streaming::messages::LateMetadata;
 pub use crate::streaming::piped::Outgoing;

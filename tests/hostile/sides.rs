@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use testkit::{certs::Authority, wait::eventually};
 use ucrpc::raw::__private::PrpcFramer;
-use ucrpc::raw::__private::{force_flows, ignore_stalls};
+use ucrpc::raw::__private::force_flows;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::{
     __private::wire::{RequestMeta, RpcMeta, Signal, Step, parse},
@@ -30,11 +30,7 @@ const FENCE: u32 = 5;
 const PASSED: u32 = 6;
 const STOP: u32 = 7;
 const ALIVE: u32 = 9;
-const OLD_FLOWS: u32 = 10;
 const FLOWS: u32 = 13;
-const RECEIPT: u32 = 14;
-const BROKEN: u32 = 15;
-const REPEATED: u32 = 17;
 
 const MIB: usize = 1 << 20;
 
@@ -77,27 +73,19 @@ struct ConcurrentServer {
     on: Dispatcher,
     /// How many handlers have made a response of 2 MiB.
     downloads: Arc<AtomicUsize>,
-    /// Each of those has a clone for as long as it exists.
-    responses: Arc<()>,
 }
 
 impl ConcurrentServer {
     fn new(settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         let (downloads, block) = (Arc::<AtomicUsize>::default(), Bytes::from(vec![7; 2 * MIB]));
-        let (count, responses) = (downloads.clone(), Arc::new(()));
-        let alive = responses.clone();
+        let count = downloads.clone();
         let service = Closures::default().with("first", move |mut context, _| {
             count.fetch_add(1, SeqCst);
-            context.set_attachment(Bytes::from_owner(Counted(block.clone(), alive.clone())));
+            context.set_attachment(block.clone());
             reply(context, b"")
         });
         let server = settings(Server::builder().service(service).concurrent(true)).listen("tcp://127.0.0.1:0");
-        Self {
-            server: server.start().unwrap(),
-            on: Dispatcher::spawn(DispatcherConfig::default()).unwrap(),
-            downloads,
-            responses,
-        }
+        Self { server: server.start().unwrap(), on: Dispatcher::spawn(DispatcherConfig::default()).unwrap(), downloads }
     }
 
     fn connect(&self, mut config: ConnectionConfig) -> Connection {
@@ -110,6 +98,7 @@ impl ConcurrentServer {
         let mut main = self.connect(config);
         main.blocking_send(request("echo", MIB, b"key")).unwrap();
         let offer = expect(&mut main, OFFER);
+        assert!(!offer.flag, "a client of release 0.1.7 would keep its frames, and wait for receipts");
         (main, offer)
     }
 
@@ -141,7 +130,7 @@ fn next(connection: &mut Connection) -> Option<Control> {
     let Ok(Step::Prpc(prpc)) = parse(&frame.head, &Limits::DEFAULT) else { panic!("{frame:?}") };
     let is_control = prpc.meta.response.is_none() && prpc.meta.correlation_id == 0;
     match is_control.then(|| Control::decode(&frame.head[prpc.layout.message_at()..]).unwrap()) {
-        Some(Control { kind: ALIVE | FLOWS | RECEIPT, .. }) => next(connection),
+        Some(Control { kind: ALIVE | FLOWS, .. }) => next(connection),
         other => other,
     }
 }
@@ -363,89 +352,6 @@ fn with_flows(bed: &ConcurrentServer, count: u64) -> (Connection, Vec<Connection
     }
     is_silent(&mut main);
     (main, flows)
-}
-
-/// Release 0.1.5 asks in this way. It repeats no frames, so each further flow would be one more way to lose its streams.
-#[test]
-fn a_client_that_cannot_repeat_frames_gets_no_flows() {
-    if !is_alone() {
-        return;
-    }
-    force_flows(4);
-    let bed = ConcurrentServer::new(|server| server);
-    let (mut main, offer) = bed.offered(ConnectionConfig::default());
-    main.blocking_send(Control { count: 16, ..Control::of(OLD_FLOWS) }.frame()).unwrap();
-    let _side = bed.join(ConnectionConfig::default(), &offer.token);
-    expect(&mut main, JOINED);
-    is_silent(&mut main);
-}
-
-/// A response that counts how many of its kind exist.
-struct Counted(Bytes, #[allow(dead_code, reason = "it is only counted")] Arc<()>);
-
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-/// A client that gets `count` responses of 2 MiB, and confirms none. Returns its connections, and how many have taken the side one.
-fn download_without_receipts(bed: &ConcurrentServer, count: usize) -> ([Connection; 2], usize) {
-    ignore_stalls();
-    let (mut main, offer) = bed.offered(ConnectionConfig::default());
-    let mut side = bed.connect(as_side(ConnectionConfig::default()));
-    side.blocking_send(Control { token: offer.token, flag: true, ..Control::of(JOIN) }.frame()).unwrap();
-    expect(&mut main, JOINED);
-
-    let has_response = |on: &mut Connection| on.try_recv().unwrap().is_some_and(|frame| frame.len() > 2 * MIB as u64);
-    let mut on_side = 0;
-    for _ in 0..count {
-        main.blocking_send(request("first", 0, b"")).unwrap();
-        on_side += eventually("a response", || {
-            has_response(&mut side).then_some(1).or_else(|| has_response(&mut main).then_some(0))
-        });
-    }
-    ([main, side], on_side)
-}
-
-#[test]
-fn a_client_that_sends_no_receipts_cannot_make_a_server_keep_all_responses() {
-    if !is_alone() {
-        return;
-    }
-    let bed = ConcurrentServer::new(|server| server);
-    let ([mut main, _side], kept) = download_without_receipts(&bed, 60);
-    assert_eq!(kept, 32, "the limit is 64 MiB");
-    // The other two references are the test's own.
-    eventually("the handlers have their memory back", || Arc::strong_count(&bed.responses) == 2);
-
-    main.blocking_send(Control { side: 1, count: 0, ..Control::of(BROKEN) }.frame()).unwrap();
-    let mut repeated = 0;
-    loop {
-        match next(&mut main) {
-            None => repeated += 1,
-            Some(Control { kind: REPEATED, .. }) => break,
-            Some(_) => {}
-        }
-    }
-    assert_eq!(repeated, kept);
-    bed.check_others();
-}
-
-#[test]
-fn a_hundred_clients_that_send_no_receipts_share_one_limit() {
-    if !is_alone() {
-        return;
-    }
-    let bed = ConcurrentServer::new(|server| server);
-    let clients: Vec<_> = (0..100).map(|_| download_without_receipts(&bed, 6)).collect();
-    let kept: usize = clients.iter().map(|(_, kept)| kept).sum();
-    assert!((500..=512).contains(&kept), "the limit is 1 GiB, and {kept} responses were kept");
-    bed.check_others();
-
-    drop(clients);
-    eventually("they have gone", || bed.server.stats().side_connections == 0);
-    assert_eq!(download_without_receipts(&bed, 6).1, 6);
 }
 
 /// A message for an unknown stream, whose turn has 283 bytes.

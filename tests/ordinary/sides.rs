@@ -1,15 +1,14 @@
 //! Side connections. A proxy holds, cuts and misleads them, so no case depends on how fast a transfer is.
 
+mod buffers;
+mod fate;
 mod flows;
-mod kept;
 pub mod life;
 pub mod proxy;
-mod repeats;
 pub mod scene;
-mod stalls;
 mod traffic;
 
-use self::{flows::*, kept::*, life::*, repeats::*, stalls::*, traffic::*};
+use self::{buffers::*, fate::*, flows::*, life::*, traffic::*};
 use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, TCP, VERBS, cases};
 
 /// Default dispatchers would share memory on `auto://`. So the scene uses `ucx://` in a guest, and UCX may use only its device.
@@ -29,19 +28,15 @@ pub const CASES: &[Case] = cases![
     a_burst_of_large_responses_meets_backpressure_and_no_limit: &[CONCURRENT_TCP, CONCURRENT_SHM],
     only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
     a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],
-    a_call_whose_request_or_response_is_lost_runs_once: &[CONCURRENT_TCP],
-    a_loan_that_was_taken_back_is_sent_again_as_it_was: &[CONCURRENT_TCP],
-    a_repeated_response_arrives_in_the_callers_range: &[CONCURRENT_TCP],
-    handlers_that_wait_for_the_buffers_of_kept_responses_go_on: &[CONCURRENT_TCP],
+    handlers_that_wait_for_the_buffers_of_sent_responses_go_on: &[CONCURRENT_TCP],
     a_sequential_caller_finds_its_last_buffer_free: &[CONCURRENT_TCP],
-    the_buffer_of_a_message_returns_without_a_receipt: &[CONCURRENT_TCP],
-    a_loader_loses_no_call_when_all_its_flows_break: &[CONCURRENT_TCP],
+    the_buffer_of_a_message_returns_when_the_socket_has_it: &[CONCURRENT_TCP],
     a_large_call_is_sent_while_uploads_keep_the_send_queue_full: &[TCP],
-    a_side_connection_that_stalls_inside_a_proxy_counts_as_lost: &[CONCURRENT_TCP],
-    a_server_under_backpressure_gets_no_request_twice: &[CONCURRENT_TCP],
-    a_request_whose_caller_has_left_is_not_sent_again: &[CONCURRENT_TCP],
-    streams_keep_their_order_while_flows_break_again_and_again: &[CONCURRENT_TCP],
-    without_repeats_a_cut_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
+    a_cut_fails_calls_only_if_a_message_was_under_way: &[CONCURRENT_TCP],
+    after_a_break_a_repeatable_call_succeeds_and_the_channel_pauses_its_side_connections: &[CONCURRENT_TCP],
+    a_socket_that_stalls_inside_a_proxy_costs_only_the_calls_on_it: &[CONCURRENT_TCP],
+    a_loader_goes_on_after_its_responses_have_stalled: &[CONCURRENT_TCP],
+    a_stream_that_times_out_on_a_stalled_socket_lets_the_next_one_pass: &[CONCURRENT_TCP],
     a_lost_keepalive_of_an_idle_side_connection_fails_no_call: &[CONCURRENT_TCP],
     a_graceful_stop_answers_a_request_that_is_arriving: &[TCP],
     an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
@@ -51,7 +46,7 @@ pub const CASES: &[Case] = cases![
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
     without_locked_memory_for_it_no_side_connection_opens: &[RC],
     the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader: &[TCP],
-    a_stream_whose_flows_break_while_frames_wait_for_their_turn_goes_on: &[TCP],
+    a_stream_whose_flows_break_while_frames_wait_for_their_turn_fails_without_a_gap: &[TCP],
     the_calls_of_an_ordered_server_take_no_flow: &[TCP],
     no_call_passes_a_byte_stream_of_an_ordered_server: &[TCP],
     a_stream_that_waits_for_the_network_tries_more_flows: &[TCP],

@@ -255,8 +255,6 @@ pub struct ConnectionConfig {
     pub(crate) paused_connect_timeout: Option<Duration>,
     /// The connection that this side dials is a side connection: see `open/mark.rs`.
     pub(crate) is_side: bool,
-    /// Gets the head of a frame and its buffer from the planner, if a connection over TCP ends in the middle of the body.
-    pub(crate) on_unfilled: Option<Arc<OnUnfilled>>,
     /// What the channel that dials has met so far.
     pub(crate) retry: Option<Arc<Retry>>,
     /// That channel's timeout.
@@ -374,7 +372,6 @@ impl Default for ConnectionConfig {
             tls: None,
             answer_timeout: None,
             is_side: false,
-            on_unfilled: None,
             retry: None,
             channel_timeout: None,
             adapts_to_idleness: false,
@@ -384,8 +381,6 @@ impl Default for ConnectionConfig {
         }
     }
 }
-
-type OnUnfilled = dyn Fn(&[u8], crate::RecvBuf) + Send + Sync;
 
 impl fmt::Debug for ConnectionConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use prost::Message;
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 use ucrpc_transport::{
     __private::{Mutex, keep},
     Announcement, Planner, RecvBuf, RecvPlan,
@@ -81,8 +81,6 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
 /// the lock. So if a call is dropped while its attachment arrives, the buffer stays with the transport.
 pub(super) struct ReceiveBuffers {
     waiting: Mutex<FxHashMap<i64, ResponseMemory>>,
-    /// The calls that have not ended, and whose buffers the transport has. Lock it before the map.
-    arriving: Mutex<FxHashSet<i64>>,
     /// Entries of the map. Usually there are none, and reading this is enough.
     count: AtomicUsize,
     limits: Limits,
@@ -92,8 +90,7 @@ pub(super) struct ReceiveBuffers {
 
 impl ReceiveBuffers {
     pub(super) fn new(limits: Limits, otherwise: Option<Arc<dyn Planner>>) -> Arc<Self> {
-        let (waiting, arriving) = Default::default();
-        Arc::new(Self { waiting, arriving, count: AtomicUsize::new(0), limits, otherwise })
+        Arc::new(Self { waiting: Mutex::default(), count: AtomicUsize::new(0), limits, otherwise })
     }
 
     fn lock(&self) -> MutexGuard<'_, FxHashMap<i64, ResponseMemory>> {
@@ -108,18 +105,7 @@ impl ReceiveBuffers {
 
     /// Takes back a buffer that nothing arrived for.
     pub(super) fn take(&self, id: i64) -> Option<ResponseMemory> {
-        let mut arriving = self.arriving.lock();
-        arriving.remove(&id);
         self.take_if(id, |_| true)
-    }
-
-    /// Takes back the buffer of a response that a side connection has lost halfway, so that the repeated response arrives there.
-    pub(super) fn put_back(&self, head: &[u8], buffer: RecvBuf) {
-        let Ok(Step::Prpc(PrpcHead { meta, .. })) = parse(head, &self.limits) else { return };
-        let mut arriving = self.arriving.lock();
-        if arriving.remove(&meta.correlation_id) {
-            self.put(meta.correlation_id, ResponseMemory::Buffer(buffer));
-        }
     }
 
     fn take_if(&self, id: i64, wanted: impl FnOnce(&ResponseMemory) -> bool) -> Option<ResponseMemory> {
@@ -176,12 +162,8 @@ impl ReceiveBuffers {
             // The caller unpacks a response with compression or a checksum, and needs its attachment in one piece.
             ResponseMemory::List(_) => !is_packed,
         };
-        let mut arriving = self.arriving.lock();
         match self.take_if(id, suits)? {
-            ResponseMemory::Buffer(buf) => {
-                arriving.insert(id);
-                Some(RecvPlan::Into(buf))
-            }
+            ResponseMemory::Buffer(buf) => Some(RecvPlan::Into(buf)),
             ResponseMemory::List(list) => list.take(len).map(RecvPlan::IntoList),
         }
     }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::__private::{as_side, connections, on_unfilled};
+use ucrpc_transport::__private::{as_side, connections};
 use ucrpc_transport::{Address, Connection, ConnectionConfig, ConnectionInfo, Dispatcher, Transport};
 
 use super::balance::Subchannel;
+use super::connection::Conn;
 use super::inner::ChannelInner;
 use super::receive_buffers::ReceiveBuffers;
 use crate::side::{Dial, Role, SideDispatchers, Sides};
@@ -23,6 +24,7 @@ impl ChannelInner {
         }
         let config = self.side_config.clone()?;
 
+        let pause = subchannel.side_pause.clone();
         let (subchannel, buffers, linger) = (subchannel.clone(), buffers.clone(), config.linger);
         let dispatchers = if self.has_own_place { None } else { Some(SideDispatchers::of_channels().ok()?) };
 
@@ -32,7 +34,15 @@ impl ChannelInner {
             None => place.all().iter().min_by_key(|dispatcher| connections(dispatcher)).cloned(),
         };
         let dial: Dial = Box::new(move |main| dial(&subchannel, &config, &buffers, main, &choose));
-        Sides::new(main.sender(), Role::Client(dispatchers, dial), linger)
+        Sides::new(main.sender(), Role::Client { dispatchers, dial, pause }, linger)
+    }
+}
+
+impl Conn {
+    /// The attempt with this id has timed out, and has not left the table yet.
+    pub(super) fn suspect_sides(&self, id: i64) {
+        let has_sent = self.calls().is_on_side(id);
+        self.streams.sides.iter().for_each(|sides| sides.on_timeout(has_sent));
     }
 }
 
@@ -50,8 +60,6 @@ fn dial(
     let endpoint = &subchannel.endpoint;
     let mut config = config.clone().tcp_first(main.transport == Transport::Tcp);
     config.planner = Some(buffers.clone());
-    let buffers = buffers.clone();
-    on_unfilled(&mut config, move |head, buffer| buffers.put_back(head, buffer));
     // The name may have other addresses, but the certificate is still checked against it.
     let named = endpoint.address.host_port().filter(|at| at.literal().is_none()).map(|at| &*at.host);
     if let Some(host) = endpoint.host.as_deref().or(named) {

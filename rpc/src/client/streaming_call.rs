@@ -228,6 +228,7 @@ impl Replies {
         };
         if is_late {
             let is_cut_off = stream.table.outage().is_some();
+            stream.suspect_sides();
             stream.reset();
             if is_cut_off {
                 let text = "the server could not be reached until the call's deadline";

@@ -4,11 +4,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::__private::Verdict;
+use ucrpc_transport::__private::{Verdict, flows::sides::Route};
 use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::pacer::Pacer;
-use super::route::Route;
 use super::set::Sides;
 use super::{LARGE, lets_pass};
 
@@ -22,7 +21,7 @@ pub(crate) struct Blocks {
 impl Blocks {
     /// `None` if all frames of calls simply take the main connection in their order.
     pub(crate) fn new(main: &Sender, sides: Option<Arc<Sides>>) -> Option<Self> {
-        let pacer = Pacer::new(main, sides.as_ref().is_some_and(|sides| sides.is_eager));
+        let pacer = Pacer::new(main, sides.as_ref().is_some_and(|sides| sides.kind.is_eager));
         (sides.is_some() || pacer.is_some()).then(|| Self { main: main.clone(), sides, pacer })
     }
 
@@ -68,7 +67,7 @@ impl Blocks {
     }
 
     /// Sends a cancel on every connection, so that one copy arrives after all frames that were sent before. Returns false if one of
-    /// them is full, or is closing and has frames under way.
+    /// them is full.
     pub(crate) fn send_on_each(&self, frame: impl Fn() -> Frame) -> bool {
         self.sides.as_ref().is_none_or(|sides| sides.send_on_each(&frame))
             && !matches!(self.main.try_send(frame()), Err(SendError::Full(_)))

@@ -76,7 +76,7 @@ impl Flows {
         }
     }
 
-    /// Returns true if both ends know flows and turns, and repeat lost frames.
+    /// Returns true if both ends allow flows.
     pub(super) fn are_agreed(&self) -> bool {
         self.heard.is_some()
     }

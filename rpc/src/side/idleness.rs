@@ -6,7 +6,9 @@
 use std::time::{Duration, Instant};
 
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Some load balancers forget an idle connection after four minutes, and tell neither end.
+const MAX_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// Nobody sees how far a frame has come, so each gets the time that it would need at 1 MB/s.
 const TIME_PER_BYTE: Duration = Duration::from_micros(1);
@@ -57,6 +59,6 @@ mod tests {
             (second..).find(|later| idleness.is_idle(at(*later))).unwrap() - second
         };
         assert_eq!([idle_after(0, 0), idle_after(1, 40_000_000), idle_after(2, 0)], [10, 50, 49]);
-        assert_eq!([idle_after(62, 0), idle_after(122, 0), idle_after(10_000, 0)], [120, 120, 600]);
+        assert_eq!([idle_after(62, 0), idle_after(122, 0), idle_after(10_000, 0)], [120, 120, 200]);
     }
 }

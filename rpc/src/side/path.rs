@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use ucrpc_transport::__private::flows::sides::Route;
 use ucrpc_transport::{Frame, SendError};
 
 use super::blocks::Blocks;
-use super::route::Route;
 use super::set::Sides;
 use super::{LARGE, LARGE_IN_STREAM};
 

@@ -9,9 +9,10 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::flows::is_marked;
+use ucrpc_transport::__private::flows::sides::{Control, Token};
 use ucrpc_transport::{__private::Mutex, Certificate, Connection, ConnectionInfo, Dispatcher};
 
-use super::control::{Control, Token};
+use super::control::of_frame;
 use super::dispatchers::SideDispatchers;
 use crate::alarm::until;
 
@@ -23,8 +24,7 @@ pub(super) trait MainConnection: Send + Sync {
     fn info(&self) -> Option<&ConnectionInfo>;
 
     /// Takes the connection that has shown `token`. Returns false if that is not on offer any more.
-    /// With `repeats`, the client repeats the frames that it loses.
-    fn adopt(&self, token: &Token, repeats: bool, connection: Connection) -> bool;
+    fn adopt(&self, token: &Token, connection: Connection) -> bool;
 }
 
 pub(crate) struct Tokens {
@@ -82,9 +82,9 @@ impl Tokens {
     /// Gives a new side connection to the main connection that its token names, or closes it. It uses the timers of `on`.
     pub(crate) async fn admit(self: Arc<Self>, mut connection: Connection, on: Dispatcher) {
         let first = until(&on, Some(Instant::now() + TOKEN_TIMEOUT), connection.recv()).await;
-        let (sender, token) = (connection.sender(), first.and_then(|frame| Control::of_frame(&frame.ok()?)));
+        let (sender, token) = (connection.sender(), first.and_then(|frame| of_frame(&frame.ok()?)));
         let joined = match token {
-            Some(Control::Join { token, repeats }) => self.join(&token, repeats, connection),
+            Some(Control::Join(token)) => self.join(&token, connection),
             _ => Err("it has shown no token"),
         };
         if let Err(reason) = joined {
@@ -94,13 +94,13 @@ impl Tokens {
         }
     }
 
-    fn join(&self, token: &Token, repeats: bool, connection: Connection) -> Result<(), &'static str> {
+    fn join(&self, token: &Token, connection: Connection) -> Result<(), &'static str> {
         const UNKNOWN: &str = "its token is not from this server, or was used before";
         let main = self.offered.lock().get(token).and_then(Weak::upgrade).ok_or(UNKNOWN)?;
         if !main.info().zip(connection.info()).is_some_and(|(main, side)| is_same_peer(main, side)) {
             return Err("its address, process, certificate or transport is not that of the main connection");
         }
-        if main.adopt(token, repeats, connection) { Ok(()) } else { Err(UNKNOWN) }
+        if main.adopt(token, connection) { Ok(()) } else { Err(UNKNOWN) }
     }
 }
 

@@ -36,6 +36,12 @@ impl Outbox {
         self.path.iter_mut().for_each(Path::allow_passing);
     }
 
+    /// Returns true if a small frame takes the main connection now.
+    #[inline]
+    pub(crate) fn takes_main(&self) -> bool {
+        self.path.as_ref().is_none_or(Path::is_main)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
@@ -107,7 +113,7 @@ impl Outbox {
     /// Copies a small frame straight to the transport if none waits before it. Otherwise it waits for the next flush.
     #[inline]
     pub(crate) fn send_small(&mut self, frame: &[u8], more: bool) {
-        let is_next = self.is_empty() && self.path.as_ref().is_none_or(Path::is_main);
+        let is_next = self.is_empty() && self.takes_main();
         if !(is_next && self.sender.send_small(frame, more)) {
             self.push(small::copy(frame).into());
         }

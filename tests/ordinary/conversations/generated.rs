@@ -27,7 +27,7 @@ impl Session {
 
         let (mut conversations, mut harm) = (0, Harm::None);
         for round in &self.rounds {
-            harm = harm.max(round.harm(over, self.settings));
+            harm = harm.max(round.harm(self.settings));
             conversations += round.run(&mut scene, harm).await;
             progress::note();
         }

@@ -7,7 +7,7 @@
 use ucrpc::{CallStats, Code, Status};
 
 use super::model::{is_lost, is_refusal};
-use super::plan::{Act, FaultKind, Limit, Retry, Settings, Socket};
+use super::plan::{Act, Limit, Retry, Settings};
 use super::round::Harm;
 use super::scene::{PlannedPair, has_sides};
 use super::way::Way;
@@ -25,8 +25,6 @@ pub struct History {
     pub has_stopped: bool,
     /// No request had begun to arrive by then.
     pub had_no_client: bool,
-    /// A fault may have broken a side connection.
-    may_have_lost_side: bool,
 }
 
 /// The start of a handler.
@@ -126,13 +124,8 @@ impl CallRecord {
 }
 
 impl History {
-    pub fn note_fault(&mut self, harm: Harm, kind: FaultKind) {
-        use FaultKind::{BlackHole, Outage, Reset, ResetSides, Stall};
+    pub fn note_fault(&mut self, harm: Harm) {
         self.harm = self.harm.max(harm);
-        self.may_have_lost_side |= matches!(
-            kind,
-            Reset(Socket::Side(_), _) | ResetSides(_) | BlackHole(Socket::Side(_)) | Stall(Socket::Side(_)) | Outage
-        );
     }
 
     /// `has_dialled` says that the channel has opened another connection.
@@ -171,7 +164,7 @@ impl History {
         let is_dropped = matches!(settings.limit, Some(Limit::Bytes(_))) && status.code() == Code::ELIMIT && runs > 0;
         let is_late = call.way.timeout.is_some() && [Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code());
         let is_refused = self.has_stopped && runs == 0 && is_refusal(status, self.had_no_client);
-        let may_be_lost = call.harm >= Harm::Interrupted || (call.has_lost_attachment && self.may_have_lost_side);
+        let may_be_lost = call.harm >= Harm::Interrupted;
         require(
             is_answer || is_limited || is_dropped || is_late || is_refused || (may_be_lost && is_lost(status)),
             "4 or 5, nothing has caused an error",

@@ -87,7 +87,7 @@ impl Rivals {
 
     /// Plays one rival, until it is dropped.
     async fn play(self, scene: &PlannedPair) -> Result<(), Status> {
-        let client = if self.kind == RivalKind::Clients { scene.other_client() } else { scene.client.clone() };
+        let client = &scene.client;
         let payload = content(0, self.len);
         macro_rules! call {
             ($method:ident, $request:expr) => {
@@ -109,13 +109,8 @@ impl Rivals {
                     scene.service.traffic.0.fetch_add(response.payload.len(), SeqCst);
                 }
             }
-            RivalKind::Callers | RivalKind::Clients => loop {
-                match call!(echo, EchoRequest::default()).attachment(payload.clone()).await {
-                    Err(status) if status.code() != Code::ELIMIT || scene.settings.limit.is_none() => {
-                        return Err(status);
-                    }
-                    _ => {}
-                }
+            RivalKind::Callers => loop {
+                call!(echo, EchoRequest::default()).attachment(payload.clone()).await?;
             },
         }
         Err(Status::new(Code::EINTERNAL, "an endless stream has ended"))

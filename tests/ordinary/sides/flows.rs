@@ -12,6 +12,7 @@ use ucrpc::raw::__private::force_flows;
 use ucrpc::transport::PoolConfig;
 use ucrpc::{Channel, Dispatcher, DispatcherConfig, Status, Streaming};
 
+use super::fate::assert_blames_side;
 use super::proxy::Delay;
 use super::scene::{LARGE, MIB, Scene, content, echo, port, serve, stream_down, stream_up};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient};
@@ -99,15 +100,14 @@ pub async fn the_frame_that_is_due_passes_a_small_quota_and_a_stopped_reader(ove
     }
 }
 
-pub async fn a_stream_whose_flows_break_while_frames_wait_for_their_turn_goes_on(over: &'static Over) {
+pub async fn a_stream_whose_flows_break_while_frames_wait_for_their_turn_fails_without_a_gap(over: &'static Over) {
     force_flows(4);
     let scene = ordered(over, DispatcherConfig::default()).await;
     open_flows(&scene, 4).await;
 
     let chat = chat_past_a_held_flow(&scene).await;
     scene.proxy.cut_sides();
-    scene.proxy.hold(false);
-    chat.await.unwrap();
+    assert_blames_side(&chat.await.unwrap_err());
 }
 
 pub async fn the_calls_of_an_ordered_server_take_no_flow(over: &'static Over) {

@@ -62,51 +62,6 @@ pub async fn a_refused_side_connection_costs_only_the_gain(over: &'static Over) 
     assert_eq!((stats.connects, stats.failed_connects, stats.failed, stats.retries), (1, 0, 0, 0));
 }
 
-/// A scene whose side connections repeat no frames, as with a peer of release 0.1.5. One is open.
-async fn without_repeats(over: &Over) -> Scene {
-    let scene = Scene::with(over, |server| server, |channel| channel).await;
-    scene.proxy.hides_repeats.store(true, SeqCst);
-    scene.open_side().await;
-    scene
-}
-
-pub async fn without_repeats_a_cut_fails_calls_only_if_frames_were_lost(over: &'static Over) {
-    let scene = without_repeats(over).await;
-    let start = || tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
-    let running = start();
-    echo(scene.client.clone(), 0, LARGE).await.unwrap();
-    scene.proxy.cut_sides();
-    until("the server has closed it", || scene.sides() == 0).await;
-    scene.open_side().await;
-    assert!(!running.is_finished() && scene.client.caller().stats().connects == 1);
-
-    for request in [EchoRequest::default(), EchoRequest { sleep_ms: LARGE as u32, ..EchoRequest::default() }] {
-        let attachment = content(0, if request.sleep_ms == 0 { LARGE } else { 0 });
-        scene.proxy.hold(true);
-        let lost = tokio::spawn(scene.client.echo(request).attachment(attachment).max_attempts(1).into_future());
-        scene.until_held(1).await;
-        scene.proxy.cut_sides();
-        let status = lost.await.unwrap().unwrap_err();
-        assert!(is_connection_error(status.code()) && status.message().contains("lost frames"), "{status}");
-        scene.proxy.hold(false);
-        until("the main connection has ended", || scene.server.connection_infos().is_empty()).await;
-        scene.open_side().await;
-    }
-    assert!(is_connection_error(running.await.unwrap().unwrap_err().code()));
-}
-
-pub async fn a_lost_keepalive_of_an_idle_side_connection_fails_no_call(over: &'static Over) {
-    let scene = without_repeats(over).await;
-    let running = tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
-    scene.proxy.swallows_below.store(1, SeqCst);
-    until("a keepalive is lost", || scene.proxy.swallowed.load(SeqCst) > 0).await;
-    scene.proxy.cut_sides();
-    until("the server has closed the side connection", || scene.sides() == 0).await;
-
-    scene.state.gate.send_replace(true);
-    running.await.unwrap().unwrap();
-}
-
 /// The request needs more than 4 s, and a stopping server closes a connection that has been silent for 2.3 s.
 pub async fn a_graceful_stop_answers_a_request_that_is_arriving(over: &'static Over) {
     let scene = Scene::with(over, |server| server.concurrent(false), |channel| channel).await;

@@ -1,7 +1,7 @@
 //! The rules by which a [`Relay`] treats side connections differently from main ones.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -41,8 +41,6 @@ pub struct Proxy {
     /// Side connections with lower numbers drop all that they read, and count the bytes in `swallowed`.
     pub swallows_below: AtomicUsize,
     pub swallowed: AtomicUsize,
-    /// While this is true, the server's offers say that it repeats no frames, as those of release 0.1.5 do.
-    pub hides_repeats: AtomicBool,
     connections: Mutex<Connections>,
 }
 
@@ -82,7 +80,6 @@ impl Proxy {
                 delays: Mutex::default(),
                 swallows_below: 0.into(),
                 swallowed: 0.into(),
-                hides_repeats: false.into(),
                 connections: Mutex::default(),
             }
         })
@@ -95,8 +92,6 @@ impl Proxy {
 
     /// Holds the side connections from the number `first` on, including those that come later. `None` lets all go on.
     pub fn hold_from(&self, first: Option<usize>) {
-        // A case may hold them for longer on a busy machine than a stalled side connection is waited for.
-        ucrpc::raw::__private::ignore_stalls();
         let mut connections = self.connections.lock().unwrap();
         connections.first_held = first;
         connections.apply_hold();
@@ -146,9 +141,6 @@ impl Proxy {
 
     fn filter(&self, side: Option<usize>, sender: Party, bytes: &mut Vec<u8>) {
         let is_side = side.is_some();
-        if !is_side && self.hides_repeats.load(SeqCst) {
-            hide_repeats(bytes);
-        }
         if side.is_some_and(|number| number < self.swallows_below.load(SeqCst)) {
             self.swallowed.fetch_add(bytes.len(), SeqCst);
             bytes.clear();
@@ -166,12 +158,4 @@ impl Proxy {
 
 fn localhost(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
-}
-
-/// Clears the field 5 that follows the token of an offer.
-fn hide_repeats(bytes: &mut [u8]) {
-    let is_offer = |it: &[u8]| matches!(it, [0x22, 16, .., 0x28, 1]);
-    if let Some(at) = bytes.windows(20).position(is_offer) {
-        bytes[at + 19] = 0;
-    }
 }

@@ -50,9 +50,9 @@ pub fn gated() -> EchoRequest {
     EchoRequest { fail_with: 1, ..EchoRequest::default() }
 }
 
-/// A request that makes its handler block its thread until the gate opens.
-pub fn blocking() -> EchoRequest {
-    EchoRequest { fail_with: 2, ..EchoRequest::default() }
+/// A request for an attachment of `len` bytes.
+pub fn asking_for(len: usize) -> EchoRequest {
+    EchoRequest { sleep_ms: len as u32, ..EchoRequest::default() }
 }
 
 /// The message with this number in a stream. Its first is small, and then large and small ones alternate.
@@ -66,9 +66,6 @@ impl Echo for Service {
         if request.fail_with == 1 {
             self.0.waited.fetch_add(1, SeqCst);
             _ = self.0.gate.subscribe().wait_for(|is_open| *is_open).await;
-        }
-        if request.fail_with == 2 {
-            ucrpc::transport::park_on(async { _ = self.0.gate.subscribe().wait_for(|is_open| *is_open).await });
         }
         if request.payload == "byte stream" {
             let stream = StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?;

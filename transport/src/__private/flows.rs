@@ -7,9 +7,7 @@ use std::{
 };
 
 use crate::{Listener, Sender, os::TcpInfo};
-pub use ucrpc_proto::__private::flows::{
-    BACKLOG, Early, Growth, MAX_FLOWS, Places, Sample, Sending, SeqRange, WINDOW, side,
-};
+pub use ucrpc_proto::__private::flows::{BACKLOG, Growth, MAX_FLOWS, Pause, Places, Sample, SeqRange, sides};
 
 /// How far the bytes of a connection have come.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,6 +18,8 @@ pub struct Progress {
     pub backlog: u64,
     /// The shortest round trip, or zero.
     pub round_trip: Duration,
+    /// No data has arrived for at least this long.
+    pub silence: Duration,
 }
 
 /// Asks the kernel about a connection over TCP.
@@ -31,12 +31,8 @@ pub fn progress(sender: &Sender) -> Progress {
         delivered: info.bytes_acked().unwrap_or_else(|| shared.counters.bytes_sent.get()),
         backlog: shared.queued().1 + info.bytes_held(),
         round_trip: info.min_rtt(),
+        silence: info.since_data(),
     }
-}
-
-/// How many bytes a connection over TCP has read. `None` unless it waits for more, and not for its application or for memory.
-pub fn drained_at(sender: &Sender) -> Option<u64> {
-    Some(sender.shared().drained_at.load(Relaxed)).filter(|read| *read != u64::MAX)
 }
 
 /// Ready when the send queue is empty, or the connection has ended.

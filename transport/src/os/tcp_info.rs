@@ -104,7 +104,12 @@ impl TcpInfo {
 
     /// Neither data nor an acknowledgement has arrived for at least so long.
     pub(crate) fn silence(&self) -> Duration {
-        self.acks().heard.min(Duration::from_millis(self.u32(field::LAST_DATA_RECV).into()))
+        self.acks().heard.min(self.since_data())
+    }
+
+    /// No data has arrived for at least so long.
+    pub(crate) fn since_data(&self) -> Duration {
+        Duration::from_millis(self.u32(field::LAST_DATA_RECV).into())
     }
 
     fn acks(&self) -> Acks {

@@ -134,14 +134,6 @@ impl Reader {
         }
     }
 
-    /// Throws away the rest of a body that is arriving in the application's buffer. Returns the frame's head and that buffer.
-    pub(crate) fn take_unfilled(&mut self) -> Option<(Bytes, RecvBuf)> {
-        let Step::Into(into) = &self.step else { return None };
-        let rest = Step::Discard(into.1.left() as u64);
-        let Step::Into(into) = mem::replace(&mut self.step, rest) else { return None };
-        Some((into.0, into.1.into_buffer()?))
-    }
-
     /// After [`Destination::Later`], sets the memory for the body, or throws the body away. Then call [`Reader::read`].
     pub(crate) fn resume(&mut self, target: Option<Target>) {
         self.step = match (mem::replace(&mut self.step, Step::Start), target) {

@@ -34,7 +34,7 @@ const QUOTA_AND_STOP: &str = "UCRPC_SEED=68 UCRPC_SESSIONS=4 \
 const SEQUENCES: &str = "cargo test -p ucrpc-proto --lib -- succession::tests::no_sequence";
 
 /// The line that tries every order of events on a side connection.
-const SIDE_PROTOCOL: &str = "cargo test -p ucrpc-proto --lib -- flows::side::tests::calls_around_a_keepalive";
+const SIDE_PROTOCOL: &str = "cargo test -p ucrpc-proto --lib -- flows::sides::tests";
 
 /// Faults in a crate come before those in the crates that depend on it, which saves builds.
 pub(crate) const MUTATIONS: &[Mutation] = &[
@@ -47,7 +47,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "uncounted-keepalive",
-        file: "transport/proto/src/flows/side.rs",
+        file: "transport/proto/src/flows/sides.rs",
         from: "pub fn on_keepalive_sent(&mut self) {",
         to: "pub fn on_keepalive_sent(&mut self) {
                  if self.is_open() {
@@ -56,14 +56,10 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: SIDE_PROTOCOL,
     },
     Mutation {
-        name: "repeat-lost-on-full-main",
-        file: "transport/proto/src/flows/side.rs",
-        from: "Some(match self.kept.oldest() {",
-        to: "// The frame was offered before, and `on_repeated` has not followed.
-             if std::mem::replace(&mut self.needed, u64::MAX - self.kept.bytes()) == self.needed {
-                 self.kept.remove(0);
-             }
-             Some(match self.kept.oldest() {",
+        name: "unnoticed-loss",
+        file: "transport/proto/src/flows/sides.rs",
+        from: "Inbound::Joining | Inbound::Broken if !self.has_got(expected) => return Err(Lost),",
+        to: "Inbound::Joining | Inbound::Broken if !self.has_got(expected) => self.confirm(unsent),",
         test: SIDE_PROTOCOL,
     },
     Mutation {
@@ -257,14 +253,11 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: QUOTA_AND_STOP,
     },
     Mutation {
-        name: "unsent-frame",
-        file: "rpc/src/side/connection.rs",
-        from: "let number = self.proto.number;",
-        to: "let number = self.proto.number;
-             if matches!(self.proto.next_repeat(), Some(Repeat::Plain(_) | Repeat::Numbered(_))) {
-                 self.proto.on_repeated(released);
-             }",
-        test: FAULTS,
+        name: "unpaused-sides",
+        file: "rpc/src/side/set.rs",
+        from: "pause.lock().begin(now);",
+        to: "_ = (pause, now);",
+        test: "cargo test --workspace --test ordinary -- the_channel_pauses_its_side_connections",
     },
     Mutation {
         name: "spread-bytes",
@@ -275,13 +268,15 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "overtaking-end",
-        file: "rpc/src/side/set/sending.rs",
-        from: "let numbered = ",
+        file: "rpc/src/side/connection.rs",
+        from: "let (at, sent_head) = ",
         to: "use crate::wire::{Limits, Step, StreamFrameKind::{Close, End}, parse};
-             if matches!(parse(&head, &Limits::DEFAULT), Ok(Step::Strm(it)) if matches!(it.meta.kind, Close | End)) {
-                 return self.sides[at].send(Frame { head, body });
-             }
-             let numbered = ",
+             let is_end = matches!(parse(&head, &Limits::DEFAULT), Ok(Step::Strm(it)) if matches!(it.meta.kind, Close | End));
+             let next = match next {
+                 Next::Numbered { at, .. } if is_end => Next::Side(at),
+                 next => next,
+             };
+             let (at, sent_head) = ",
         test: "cargo test --workspace --test ordinary -- generated_conversations_keep_their_order",
     },
     Mutation {
@@ -293,9 +288,9 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "needless-side",
-        file: "rpc/src/side/set/opening.rs",
-        from: "state.is_required |= !can_wait;",
-        to: "state.is_required = true;",
+        file: "transport/proto/src/flows/sides.rs",
+        from: "self.is_required |= !offer.can_wait;",
+        to: "self.is_required = true;",
         test: verbs!("card", "blocks/a_side_connection_opens_only"),
     },
     Mutation {

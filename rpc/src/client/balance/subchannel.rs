@@ -37,6 +37,7 @@ use super::pool::{Pool, Readiness};
 use super::wait_queue::WaitQueue;
 use crate::client::connection::Conn;
 use crate::client::retry::Backoff;
+use crate::side::SidePause;
 use crate::{Code, Status};
 
 pub(crate) const GONE: &str =
@@ -155,6 +156,7 @@ pub(crate) struct Subchannel {
     pub(crate) has_streamed: AtomicBool,
     /// Its connections that have not ended. Nobody takes another lock while holding this one.
     pub(in crate::client) succession: Mutex<Succession<Weak<Conn>>>,
+    pub(in crate::client) side_pause: SidePause,
 }
 
 /// A subchannel at one moment.
@@ -209,6 +211,7 @@ impl Subchannel {
             membership,
             has_streamed: AtomicBool::new(false),
             succession: Mutex::new(Succession::new()),
+            side_pause: SidePause::default(),
         })
     }
 

@@ -54,8 +54,7 @@ impl ServerBuilder {
     /// it to another server, the client tries again later.
     ///
     /// A busy connection opens up to four, but at most half as many as there are cores. They close when they are idle.
-    /// If one breaks, the calls go on. Frames that it has lost are sent again over TCP.
-    /// Over other transports, such a loss ends the main connection.
+    /// If one breaks with a message under way, the main connection breaks too, and the channel does without them for a while.
     ///
     /// While more than 64 MiB of large responses wait for a client, the server reads none of its requests. Once the unread responses of
     /// all clients take a quarter of [`Self::max_running_bytes`], a single large response that waits has the same effect.

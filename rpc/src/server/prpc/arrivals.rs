@@ -1,7 +1,6 @@
 //! The requests of a connection that wait for their turn: when they were read, and how much work waits behind each.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -10,7 +9,6 @@ use ucrpc_transport::{__private::Frames, Dispatcher, Frame, Purpose};
 use crate::server::dispatch::{Admitted, Method};
 use crate::server::shared::ServerInner;
 use crate::shard::LocalArc;
-use crate::side::Sides;
 use crate::{Deadline, Status};
 
 /// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of the
@@ -69,12 +67,10 @@ impl Arrivals {
         self.turns.front().is_some_and(|turn| now.saturating_duration_since(turn.began) > BEHIND)
     }
 
-    /// Makes room in the receive window, because nobody can tell how long a request has waited behind a full one. The side
-    /// connections get their receipts at once.
-    pub(super) fn read_ahead(&mut self, frames: &mut Frames, on: &Dispatcher, sides: Option<&Arc<Sides>>) {
+    /// Makes room in the receive window, because nobody can tell how long a request has waited behind a full one.
+    pub(super) fn read_ahead(&mut self, frames: &mut Frames, on: &Dispatcher) {
         while self.ahead_cost < AHEAD && ALL_AHEAD.load(Relaxed) < on.pool().quota(Purpose::Receive) / 4 {
             let Some(frame) = frames.pop() else { break };
-            sides.into_iter().for_each(|sides| sides.peek(&frame));
             self.set_cost(self.ahead_cost + frame.len() + FRAME_COST);
             self.ahead.push_back(frame);
         }

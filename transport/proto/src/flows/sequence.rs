@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-/// A range begins less than this far behind the start of the one that is due. It also limits the frames that a sender keeps.
-pub const WINDOW: u64 = 64 << 20;
+/// A range begins less than this far behind the start of the one that is due.
+pub(super) const WINDOW: u64 = 64 << 20;
 
 /// The receiver reports when it has handled so much more.
 const REPORT_STEP: u64 = WINDOW / 32;
@@ -29,6 +29,7 @@ impl SeqRange {
 
 /// The sequence numbers that a sender has given out.
 #[derive(Default)]
+#[cfg_attr(test, derive(Clone, Hash))]
 pub struct Sending {
     next: u64,
     handled: u64,

@@ -38,7 +38,7 @@ pub(super) enum Story {
     Trickle,
     /// The main connection breaks while the handler of a stream's opening call works.
     Opening,
-    /// A side connection breaks again and again, under streams that go on sending.
+    /// A side connection breaks again and again, under streams that are sending.
     Streams,
     /// Whole streams lie unread when others fill the `receive_quota`.
     Quota,
@@ -54,7 +54,7 @@ const OFF_CARD: &[(Carrier, &[Story])] = {
         (Carrier::Tcp, &[Idle, Idle, Pages, Pages, Pages, Unanswered, Unanswered, Unanswered, Unanswered]),
         (
             Carrier::Tcp,
-            &[Crowd(Uploads), Crowd(Downloads), Crowd(Callers), Crowd(Clients), SmallPool, SmallPool, Backlog],
+            &[Crowd(Uploads), Crowd(Downloads), Crowd(Callers), Crowd(Callers), SmallPool, SmallPool, Backlog],
         ),
         (Carrier::SharedMemory, &[LeftBehind, Pages, Crowd(Uploads), Backlog]),
         (Carrier::Tcp, &[Unread, Trickle, Opening, Streams, Streams]),
@@ -191,10 +191,9 @@ impl Draft<'_> {
             let (party, len) = (self.party(), self.dice.pick(&[2 * MIB, 3 * MIB]));
             self.act([Act::Get(3, len), Act::Put(2, len), Act::Sleep(Duration::from_millis(15))]);
             match self.carrier {
-                // The channel has to leave a side connection that never returns.
                 Carrier::Tcp if burst == 3 => match self.in_turn(&[0, 1, 2]) {
-                    0 => self.strike(FaultKind::Stall(Socket::Side(0)), NEVER),
-                    1 => self.strike(FaultKind::BlackHole(Socket::Side(0)), NEVER),
+                    0 => self.strike(FaultKind::Stall(Socket::Side(0)), SILENCE),
+                    1 => self.strike(FaultKind::BlackHole(Socket::Side(0)), SILENCE),
                     _ => self.strike(FaultKind::Crash, MOMENT),
                 },
                 Carrier::Tcp => self.strike(FaultKind::Reset(Socket::Side(0), party), MOMENT),
@@ -251,12 +250,6 @@ impl Draft<'_> {
                 self.is_concurrent = true;
                 self.settings.dispatchers = Dispatchers::Own;
                 rivals.count = 200;
-            }
-            RivalKind::Clients => {
-                // Here, the calls compete for the server's memory.
-                self.is_concurrent = true;
-                (self.settings.blocking, self.settings.limit) = (Some(16), Some(Limit::Bytes(len as u64 + 100_000)));
-                rivals = Rivals { count: 10, len: 200 << 10, work: Duration::from_millis(35), ..rivals };
             }
         }
         let large = if kind == RivalKind::Downloads { Act::Get(1, len) } else { Act::Put(1, len) };

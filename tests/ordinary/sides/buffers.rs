@@ -1,4 +1,4 @@
-//! What a program must not notice of the frames that side connections keep until their receipts.
+//! The buffers of large frames return as they would on one plain connection, and the send queue starves no call.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use futures_util::future::{FutureExt, try_join_all};
 use futures_util::stream::{self, StreamExt};
 use testkit::wait::until;
-use ucrpc::raw::__private::{force_flows, ignore_stalls};
 use ucrpc::transport::{ConnectionConfig, park_on};
 use ucrpc::{CallContext, Channel, MemoryRegion, Server, Status, Streaming};
 
@@ -16,24 +15,6 @@ use crate::case::echo_client::EchoClient;
 use crate::case::echo_server::{Echo, EchoServer};
 use crate::case::{EchoRequest, EchoResponse, Over};
 use crate::serving::LONG;
-
-pub fn asking_for(len: usize) -> EchoRequest {
-    EchoRequest { sleep_ms: len as u32, ..EchoRequest::default() }
-}
-
-pub async fn a_repeated_response_arrives_in_the_callers_range(over: &'static Over) {
-    const LEN: usize = 8 * MIB;
-    let (scene, region) = (Scene::new(over).await, MemoryRegion::new(LEN).unwrap());
-    scene.proxy.delays.lock().unwrap().side = Delay { up: 0, down: 20 };
-    let before = scene.proxy.on_sides.load(SeqCst);
-    let call = scene.client.echo(asking_for(LEN)).max_attempts(1).receive_into(region.take(0..LEN).await.unwrap());
-    let cutting = async {
-        until("a part has arrived", || scene.proxy.on_sides.load(SeqCst) > before + MIB / 2).await;
-        scene.proxy.cut_sides();
-    };
-    tokio::join!(call.into_future(), cutting).0.unwrap();
-    assert!(region.take(0..LEN).await.unwrap()[..] == content(LEN, LEN));
-}
 
 /// Answers with `sleep_ms` bytes of a region. If that is full, it blocks, or fails if the request has `fail_with`.
 struct Pool(MemoryRegion);
@@ -58,9 +39,8 @@ async fn pool(over: &Over, len: usize) -> (Server, EchoClient) {
     (server, client)
 }
 
-/// 1,024 calls wait for a place, and the server stops reading. The receipts lie behind the other requests, which have 64 MiB in the
-/// second round.
-pub async fn handlers_that_wait_for_the_buffers_of_kept_responses_go_on(over: &'static Over) {
+/// 1,024 calls wait for a place, and the server stops reading. The requests behind them have 64 MiB in the second round.
+pub async fn handlers_that_wait_for_the_buffers_of_sent_responses_go_on(over: &'static Over) {
     let (_server, client) = pool(over, 4 * MIB).await;
     for (calls, len) in [(1300, 0), (1024 + 640, MIB / 10)] {
         let get = |_| client.echo(asking_for(MIB / 4)).attachment(content(0, len)).into_future();
@@ -81,7 +61,7 @@ pub async fn a_sequential_caller_finds_its_last_buffer_free(over: &'static Over)
 }
 
 /// A call holds its attachment until it ends, so only a stream can tell.
-pub async fn the_buffer_of_a_message_returns_without_a_receipt(over: &'static Over) {
+pub async fn the_buffer_of_a_message_returns_when_the_socket_has_it(over: &'static Over) {
     let (scene, region) = (Scene::new(over).await, MemoryRegion::new(LARGE).unwrap());
     let [mut own, mut other] = scene.byte_stream().await;
     let before = scene.proxy.on_sides.load(SeqCst);
@@ -90,7 +70,6 @@ pub async fn the_buffer_of_a_message_returns_without_a_receipt(over: &'static Ov
         other.next().await.unwrap().unwrap();
     }
 
-    ignore_stalls();
     scene.proxy.swallows_below.store(1, SeqCst);
     let mut buffer = region.alloc(LARGE).await.unwrap();
     buffer.copy_from_slice(&content(1, LARGE));
@@ -98,25 +77,7 @@ pub async fn the_buffer_of_a_message_returns_without_a_receipt(over: &'static Ov
     region.alloc(LARGE).await.unwrap().fill(0);
     assert!(other.next().now_or_never().is_none(), "the message is still missing");
     scene.proxy.cut_sides();
-    assert!(other.next().await.unwrap().unwrap() == content(1, LARGE));
-}
-
-/// The proxy's kernel acknowledges more than 64 MiB of responses that never reach the client.
-pub async fn a_loader_loses_no_call_when_all_its_flows_break(over: &'static Over) {
-    force_flows(4);
-    ignore_stalls();
-    let scene = Scene::new(over).await;
-    let passed = || scene.proxy.swallowed.load(SeqCst) + scene.proxy.on_main.load(SeqCst);
-    let before = passed();
-    let get = |_| async { scene.client.echo(asking_for(LARGE)).max_attempts(1).await.map(drop) };
-    scene.proxy.swallows_below.store(usize::MAX, SeqCst);
-    let cutting = async {
-        until("all responses have left the server", || passed() > before + 100 * LARGE).await;
-        scene.proxy.swallows_below.store(0, SeqCst);
-        scene.proxy.cut_sides();
-    };
-    tokio::join!(try_join_all((0..100).map(get)), cutting).0.unwrap();
-    assert!(scene.proxy.swallowed.load(SeqCst) > LARGE);
+    other.next().await.unwrap().unwrap_err();
 }
 
 /// The request is larger than the send queue's limit, and the uploads never leave that queue empty.
