@@ -4,8 +4,10 @@
 use std::error::Error;
 use std::sync::mpsc::Receiver;
 
+use opentelemetry_otlp::{SpanExporter, WithTonicConfig};
 use tonic::transport::{Channel, Server, server::TcpIncoming};
 use tonic::{Request, Status, service::InterceptorLayer};
+use vllm_proto::{GetServerInfoRequest, control_client::ControlClient};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -38,21 +40,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let check = async || assert!(swap_library::is_serving(address.clone()).await.expect("the server answers"));
     report("swap-library", &seen, check).await;
 
-    #[cfg(feature = "recent")]
-    {
-        use opentelemetry_otlp::{SpanExporter, WithTonicConfig};
-        use vllm_proto::{GetServerInfoRequest, control_client::ControlClient};
+    // This compiles only if the library and the program have the same `Channel`.
+    let channel = Channel::from_shared(address.clone())?.connect_lazy();
+    SpanExporter::builder().with_tonic().with_channel(channel).build()?;
 
-        // This compiles only if the library and the program have the same `Channel`.
-        let channel = Channel::from_shared(address.clone())?.connect_lazy();
-        SpanExporter::builder().with_tonic().with_channel(channel).build()?;
-
-        let ask = async || {
-            let mut client = ControlClient::connect(address.clone()).await.expect("the server listens");
-            _ = client.get_server_info(GetServerInfoRequest::default()).await;
-        };
-        report("vllm-proto", &seen, ask).await;
-    }
+    let ask = async || {
+        let mut client = ControlClient::connect(address.clone()).await.expect("the server listens");
+        _ = client.get_server_info(GetServerInfoRequest::default()).await;
+    };
+    report("vllm-proto", &seen, ask).await;
     Ok(())
 }
 

@@ -80,9 +80,9 @@ pub(crate) fn workspace(manifest: Option<&Path>) -> Result<Metadata> {
     parse(&run(&["metadata", "--format-version=1", "--no-deps"], manifest)?)
 }
 
-/// Describes the package of `manifest` and its dependencies, which cargo downloads if it has not yet.
-pub(crate) fn with_dependencies(manifest: &Path) -> Result<Metadata> {
-    parse(&run(&["metadata", "--format-version=1"], Some(manifest))?)
+/// Describes the package of `manifest` and its dependencies, which cargo downloads if it has not yet. `setting` is a line of its configuration.
+pub(crate) fn with_dependencies(manifest: &Path, setting: &str) -> Result<Metadata> {
+    parse(&run(&["metadata", "--format-version=1", "--config", setting], Some(manifest))?)
 }
 
 fn parse(json: &[u8]) -> Result<Metadata> {

@@ -27,6 +27,10 @@ pub(crate) fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<()> {
     written.map_err(|error| failed("write", path, &error))
 }
 
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    fs::remove_file(path).map_err(|error| failed("remove", path, &error))
+}
+
 /// Lists all files below `root`, with paths relative to it.
 pub(crate) fn below(root: &Path) -> Result<Vec<PathBuf>> {
     let (mut files, mut folders) = (Vec::new(), vec![PathBuf::new()]);

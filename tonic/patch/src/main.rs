@@ -8,6 +8,8 @@
 //! | `upstream` | `ucrpc-tonic-upstream` | a copy of the tonic that the program has locked |
 //! | `tunnel` | `ucrpc-tonic-tunnel` | ucrpc-tonic's sources in this clone, with its features and dependencies, on top of that copy |
 //! | `tonic` | `tonic` | a re-export of the tunnel, which thus keeps its library's name and its log target |
+//!
+//! The configuration also names [a lock file](resolve), so that builds with and without it never undo each other's versions.
 
 #![forbid(unsafe_code)]
 
@@ -16,23 +18,27 @@ mod error;
 mod files;
 mod lock;
 mod manifest;
+mod resolve;
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use cargo::{Dependency, Package};
 use error::Result;
 use lock::UPSTREAM;
-use manifest::{Manifest, quoted};
+use manifest::Manifest;
+use resolve::Resolution;
 
 const USAGE: &str = "\
 Replaces tonic 0.14 with ucrpc-tonic in a program and in all its libraries. Run it in the program's folder, without arguments:
 
     swap=$(cargo run --quiet --manifest-path ../ucrpc/tonic/patch/Cargo.toml)
-    cargo build --config \"$swap\"
+    cargo build --locked --config \"$swap\"
 
-It writes below the program's target directory. Run it again after the program's tonic or the clone of ucrpc has changed.";
+It updates the crates in Cargo.lock that are too old for ucrpc, and writes all else below the target directory.
+Run it again after the program's Cargo.lock or the clone of ucrpc has changed.";
 
 const TUNNEL: &str = "ucrpc-tonic-tunnel";
 
@@ -58,40 +64,22 @@ fn main() -> ExitCode {
 fn run() -> Result<PathBuf> {
     let program = cargo::workspace(None)?;
     let lock_path = program.workspace_root.join("Cargo.lock");
-    if !lock_path.exists() {
-        cargo::run(&["generate-lockfile"], None)?;
-    }
-    let lock = files::read(&lock_path)?;
-    let version = lock::tonic_version(&lock)?;
-
-    let out = program.target_directory.join("ucrpc-tonic");
-    let upstream = fetch_tonic(version, &lock, &out.join("fetch"))?;
     let ours = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("Cargo.toml");
     let ours = cargo::workspace(Some(&ours))?.take("ucrpc-tonic")?;
 
+    // Programs may share a target directory.
+    let out = program.target_directory.join("ucrpc-tonic");
+    let id = BuildHasherDefault::<DefaultHasher>::new().hash_one(&program.workspace_root);
+    let resolution = Resolution::new(out.join(format!("{id:016x}")), &lock_path, &ours)?;
+    let upstream = resolution.fetch_tonic()?;
+
     // Each version has a folder, so that no file of another one is left in the copy.
-    let folder = out.join(version);
+    let folder = out.join(&upstream.version);
     write_upstream(&upstream, &folder.join("upstream"))?;
     let features = features(&ours, &upstream);
     write_tunnel(&ours, &features, &folder.join("tunnel"))?;
     write_patch(&upstream, &features, &folder.join("tonic"))?;
-
-    let config = out.join("config.toml");
-    files::write(&config, format!("[patch.crates-io]\ntonic = {{ path = {} }}\n", quoted(&folder.join("tonic"))?))?;
-    Ok(config)
-}
-
-/// Finds tonic's sources, with a package in `folder` that depends on nothing else. cargo takes them from wherever the program's
-/// configuration says, and the program's `lock` keeps it from looking for newer dependencies.
-fn fetch_tonic(version: &str, lock: &str, folder: &Path) -> Result<Package> {
-    let manifest = folder.join("Cargo.toml");
-    let package = "[package]\nname = \"ucrpc-tonic-fetch\"\nedition = \"2021\"\n\n[workspace]\n";
-    let dependency = format!("tonic = {{ version = \"={version}\", default-features = false }}");
-    files::write(&manifest, format!("{package}\n[dependencies]\n{dependency}\n"))?;
-    files::write(&folder.join("src/lib.rs"), "")?;
-    files::write(&folder.join("Cargo.lock"), lock)?;
-
-    cargo::with_dependencies(&manifest)?.take("tonic")
+    resolution.finish(&folder.join("tonic"))
 }
 
 /// Returns ucrpc-tonic's features, and passes on those that a newer tonic has added.
