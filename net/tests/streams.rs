@@ -15,6 +15,7 @@ use ucrpc_net::{
     TcpListener, TcpSocket, TcpStream, ToSocketAddrs, Transport,
     tcp::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, WriteHalf},
 };
+use ucrpc_transport::__private::os::set_min_ttl;
 
 /// A busy machine may take long.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -347,9 +348,8 @@ fn a_link_local_address_keeps_its_scope() {
 
 /// Makes the kernel drop every packet for this socket, as if the network were dead.
 fn cut(stream: &TcpStream) {
-    const RETURN_ZERO: socket2::SockFilter = socket2::SockFilter::new(6, 0, 0, 0);
     stream.set_keepalive(None).unwrap();
-    SockRef::from(stream).attach_filter(&[RETURN_ZERO]).unwrap();
+    set_min_ttl(stream, u8::MAX).unwrap();
 }
 
 #[tokio::test]
@@ -387,7 +387,7 @@ async fn a_quiet_and_a_busy_stream_survive_an_outage() {
         client.write_all(&vec![7; bytes]).await.unwrap();
         tokio::time::sleep(Duration::from_secs(5)).await;
 
-        SockRef::from(&server).detach_filter().unwrap();
+        set_min_ttl(&server, 0).unwrap();
         client.write_all(&[7]).await.unwrap();
         timeout(PATIENCE, server.read_exact(&mut vec![0; bytes + 1])).await.unwrap().unwrap();
     };

@@ -5,10 +5,7 @@ use std::{net::TcpListener, thread};
 use testkit::echo::{EchoClient, EchoRequest};
 use ucrpc::{Channel, Code};
 
-use crate::{
-    PATIENCE,
-    system::{self, System},
-};
+use crate::{PATIENCE, system::System};
 
 pub fn a_host_that_is_lost_during_a_call_does_not_count_as_paused(_: System) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -20,7 +17,7 @@ pub fn a_host_that_is_lost_during_a_call_does_not_count_as_paused(_: System) {
         let first = scope.spawn(call);
         let (host, _) = listener.accept().unwrap();
         host.peek(&mut [0]).unwrap();
-        system::drop_input(&host);
+        testkit::relay::lose_packets(&host);
 
         // While this request is under way, the kernel's keepalive does nothing.
         scope.spawn(call);

@@ -3,9 +3,7 @@
 use std::{
     cell::Cell,
     ffi::{c_int, c_long, c_void},
-    net::TcpStream,
     ops::Range,
-    os::fd::AsRawFd,
     sync::OnceLock,
 };
 
@@ -99,16 +97,6 @@ fn refuse(call: c_long, arguments: &[(u32, u32, c_int)], errno: c_int) {
     rustix::thread::set_no_new_privs(true).unwrap();
     // SAFETY: the kernel copies the program, which lives until the call has returned.
     let result = unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program) };
-    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
-}
-
-/// Drops all packets for a socket from now on, as if its host were lost.
-pub fn drop_input(socket: &TcpStream) {
-    let mut drop_all = sock_filter { code: BPF_RET as u16, jt: 0, jf: 0, k: 0 };
-    let program = sock_fprog { len: 1, filter: &raw mut drop_all };
-    let (value, len) = ((&raw const program).cast(), size_of_val(&program) as u32);
-    // SAFETY: the kernel copies the program, which lives until the call has returned.
-    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, value, len) };
     assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
 }
 

@@ -22,7 +22,7 @@ const LINUX_ONLY: &[&str] = &[
     "target_os", "target_env", "target_vendor", "target_family", "ucrpc_portable", "os::linux::", "\"/proc", "\"/sys", "libc::syscall",
     "epoll::", "eventfd(", "timerfd_", "inotify", "pipe_with", "dup3", "memfd_create", "SealFlags", "madvise", "malloc_trim",
     "MonotonicCoarse", "Boottime", "sched_getaffinity", "sched_setaffinity", "sched_getcpu", "setpriority", "gettid",
-    "accept_with(", "STREAM.nonblocking", "NOSIGNAL", "connect_unspec", "SockFilter", "bind_device", "SO_PEERCRED",
+    "accept_with(", "STREAM.nonblocking", "NOSIGNAL", "connect_unspec", "SockFilter", "MINTTL", "bind_device", "SO_PEERCRED",
     "TCP_INFO", "notsent_lowat", "tcp_quickack", "tcp_user_timeout",
 ];
 

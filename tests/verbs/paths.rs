@@ -20,7 +20,7 @@ use testkit::{
     child::{self, Peer, parent_line},
     hosts::{self, Kind, Link, Place, Port},
     process::Process,
-    relay::{Pass, Relay, lose_packets},
+    relay::{Pass, Relay, deliver_packets, lose_packets},
     wait::{holds, until},
 };
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status};
@@ -253,7 +253,7 @@ fn late_relay(server: &str, delay: Duration, outage: Duration) -> Relay {
                 lose_packets(&client);
                 thread::spawn(move || {
                     thread::sleep(outage);
-                    client.detach_filter()
+                    deliver_packets(&client)
                 });
             }
             Pass::All

@@ -17,7 +17,7 @@ use std::{
 };
 
 use rustix::net::{RecvFlags, recv};
-use socket2::{SockAddr, SockFilter, Socket, Type};
+use socket2::{SockAddr, Socket, Type};
 
 use self::latency::Delayed;
 pub use self::pair::{Pair, Party};
@@ -162,10 +162,16 @@ impl Drop for Relay {
     }
 }
 
-/// Makes the kernel drop every packet for a socket, without acknowledging it, until [`Socket::detach_filter`] is called.
-pub fn lose_packets(socket: &Socket) {
-    const BPF_RET: u16 = 6;
-    socket.attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
+/// Makes the kernel drop every packet for a TCP socket, without acknowledging it, until [`deliver_packets`] is called.
+#[cfg(feature = "transport")]
+pub fn lose_packets(socket: &impl std::os::fd::AsFd) {
+    ucrpc_transport::__private::os::set_min_ttl(socket, u8::MAX).unwrap();
+}
+
+/// Undoes [`lose_packets`]. Returns true if the socket was losing them.
+#[cfg(feature = "transport")]
+pub fn deliver_packets(socket: &impl std::os::fd::AsFd) -> bool {
+    ucrpc_transport::__private::os::set_min_ttl(socket, 0).is_ok_and(|before| before > 0)
 }
 
 /// What happens to the bytes of one read.

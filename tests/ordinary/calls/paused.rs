@@ -110,9 +110,34 @@ async fn a_retry_waits_on_the_paused_clock() {
     assert!(second.stats().retries > 0);
 }
 
+/// Works for a moment of real time and then sleeps for a second, three times.
+struct Napper;
+
+impl Echo for Napper {
+    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        for _ in 0..3 {
+            std::thread::sleep(Duration::from_millis(request.sleep_ms.into()));
+            sleep(SECOND).await;
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+/// This needs tokio to cancel a jump of its clock for a timer that another thread has set meanwhile. tokio 1.55.1 does, without promising it.
+async fn the_clock_skips_no_timer_of_a_handler() {
+    let (_server, channel) = testing::pair(Server::builder().service(EchoServer::new(Napper)), |it| it).unwrap();
+    let client = EchoClient::new(channel);
+    for work in [0, 1, 8].repeat(3) {
+        let began = Instant::now();
+        timeout(60 * SECOND, client.echo(request("", Duration::from_millis(work)))).await.unwrap().unwrap();
+        assert_eq!(began.elapsed(), 3 * SECOND, "with {work} ms of work");
+    }
+}
+
 pub async fn testing_follows_a_paused_clock(_: &Over) {
     paused(Builder::enable_all, calls_take_no_time);
     paused(Builder::enable_all, timeouts_race_with_handlers);
+    paused(Builder::enable_all, the_clock_skips_no_timer_of_a_handler);
     paused(Builder::enable_all, a_retry_waits_on_the_paused_clock);
 }
 

@@ -174,8 +174,6 @@ mod tests {
         net::{Shutdown, TcpListener, TcpStream},
     };
 
-    use socket2::{SockFilter, SockRef};
-
     use super::*;
     use crate::testkit::wait::Wait;
 
@@ -200,7 +198,6 @@ mod tests {
 
     #[test]
     fn a_peer_with_a_closed_window_may_miss_one_probe_but_not_two() {
-        const BPF_RET: u16 = 6;
         let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
         let mut socket = TcpStream::connect(listener.local_addr().expect("bound")).expect("connects");
         let (peer, _) = listener.accept().expect("accepts");
@@ -211,7 +208,7 @@ mod tests {
         let acks = || TcpInfo::of(&socket).acks();
         let is_slow = |acks: Acks| acks.probes == 0 && acks.said > acks.heard + Duration::from_secs(1);
         wait.blocking("the probes are seconds apart", || is_slow(acks()));
-        SockRef::from(&peer).attach_filter(&[SockFilter::new(BPF_RET, 0, 0, 0)]).expect("a filter that drops all");
+        crate::os::set_min_ttl(&peer, u8::MAX).expect("a limit that drops all");
 
         wait.blocking("the peer counts as silent", || TcpInfo::of(&socket).unanswered());
         assert!(acks().probes >= 2, "{:?}", acks());

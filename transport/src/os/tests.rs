@@ -115,3 +115,37 @@ fn errors_have_the_numbers_of_linux() {
         assert!((1..200).all(|errno| linux_errno(errno).is_none_or(|number| number == errno)));
     }
 }
+
+#[test]
+#[cfg(all(target_os = "linux", not(ucrpc_portable)))]
+fn input_waits_for_the_end_of_a_pause_without_any_privilege() {
+    use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+
+    // Capabilities belong to a thread.
+    let unprivileged = || {
+        let none = rustix::thread::CapabilitySets { effective: CapabilitySet::empty(), ..capabilities(None).unwrap() };
+        set_capabilities(None, none).unwrap();
+
+        for (listen, dial) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1"), ("[::ffff:127.0.0.1]:0", "127.0.0.1")]
+        {
+            let listener = match TcpListener::bind(listen) {
+                Err(error) if listen.starts_with('[') => {
+                    eprintln!("{listen} is not tested, because this host has no IPv6: {error}");
+                    continue;
+                }
+                bound => bound.unwrap(),
+            };
+            let mut client = TcpStream::connect((dial, listener.local_addr().unwrap().port())).unwrap();
+            let (mut server, _) = listener.accept().unwrap();
+
+            without_input(&server, || {
+                client.write_all(b"call").unwrap();
+                let wait = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+                assert_eq!(poll(&mut [PollFd::new(&server, PollFlags::IN)], Some(&wait)), Ok(0), "{listen}");
+            });
+            server.set_read_timeout(Some(FOR_EVER)).unwrap();
+            server.read_exact(&mut [0; 4]).unwrap();
+        }
+    };
+    thread::spawn(unprivileged).join().unwrap();
+}

@@ -8,9 +8,9 @@ use std::{
     time::Duration,
 };
 
-use socket2::{SockAddr, Socket, TcpKeepalive, Type};
+use socket2::{SockAddr, Socket, Type};
 
-use super::{Link, lose_packets};
+use super::Link;
 
 /// A read below this length passes [`Pair::hold_data`], because it may be only a heartbeat.
 const HELD_FROM: usize = 1000;
@@ -151,16 +151,18 @@ impl Pair {
     }
 
     /// Loses every packet of both parties, until [`Self::deliver_packets`] is called.
+    #[cfg(feature = "transport")]
     pub fn lose_packets(&self) {
-        [&self.link.client, &self.server].into_iter().for_each(lose_packets);
+        [&self.link.client, &self.server].into_iter().for_each(super::lose_packets);
     }
 
+    #[cfg(feature = "transport")]
     pub fn deliver_packets(&self) {
         // A party may have given up, and its reset is lost. The other party's heartbeats end at the relay, so only these probes find that.
         let second = Duration::from_secs(1);
-        let probes = TcpKeepalive::new().with_time(second).with_interval(second).with_retries(100);
+        let probes = socket2::TcpKeepalive::new().with_time(second).with_interval(second).with_retries(100);
         for socket in [&self.link.client, &self.server] {
-            if socket.detach_filter().is_ok() {
+            if super::deliver_packets(socket) {
                 _ = socket.set_tcp_keepalive(&probes);
             }
         }

@@ -13,9 +13,9 @@ use rustix::{
     io::{Errno, Result},
     net::{RecvFlags, SocketFlags, sockopt},
 };
-use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
-use super::native::has_unacknowledged;
+use super::native::{has_unacknowledged, set_min_ttl};
 
 /// Descriptors that arrive in a message are closed on exec.
 pub(crate) const RECEIVE_CLOEXEC: RecvFlags = RecvFlags::CMSG_CLOEXEC;
@@ -74,11 +74,9 @@ pub fn set_quickack(socket: &impl AsFd, is_on: bool) -> io::Result<()> {
 
 /// Tries to drop the packets that arrive during `act`. TCP repeats them.
 pub(crate) fn without_input<T>(socket: &impl AsFd, act: impl FnOnce() -> T) -> T {
-    const DROP_ALL: SockFilter = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
-    let socket = SockRef::from(socket);
-    let _ = socket.attach_filter(&[DROP_ALL]);
+    let before = set_min_ttl(socket, u8::MAX);
     let result = act();
-    let _ = socket.detach_filter();
+    _ = before.and_then(|ttl| set_min_ttl(socket, ttl));
     result
 }
 

@@ -21,6 +21,10 @@ fn option(socket: BorrowedFd<'_>, level: c_int, name: c_int) -> Option<c_int> {
     (result == 0).then_some(value)
 }
 
+pub fn set_min_ttl(_: &impl AsFd, _ttl: u8) -> io::Result<u8> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(crate) fn peer_process(socket: BorrowedFd<'_>) -> io::Result<(i32, u32)> {
     let (mut uid, mut gid) = (0, 0);
     // SAFETY: it writes one number to each place.
