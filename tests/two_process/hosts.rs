@@ -1,13 +1,16 @@
 //! Two hosts in network namespaces, with the variety of real networks: MTUs, asymmetric routes, two NICs, and wildcard
 //! listeners.
 
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
 use libtest_mimic::Trial;
+use testkit::relay::{Pass, Relay};
 
 use crate::{
     Outcome,
     death::PATIENT,
     needs,
-    netns::{Host, Net},
+    netns::{Host, Net, within},
     process::{Env, Line, Peer},
 };
 
@@ -39,6 +42,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         }
     }
     trials.push(needs::netns("hosts/ucx-on-the-other-nic", other_nic));
+    trials.push(needs::netns("hosts/ucx-listens-only-on-the-interface-of-its-address", one_interface));
+    trials.push(needs::netns("hosts/ucx-bypasses-no-proxy", proxy));
     trials
 }
 
@@ -128,5 +133,62 @@ fn other_nic() -> Outcome {
     server.expect("ended");
     server.check_balance();
     server.quit();
+    Ok(())
+}
+
+/// The addresses on which anything listens in the network namespace of a process.
+fn listening(peer: &Peer) -> BTreeSet<String> {
+    let table = std::fs::read_to_string(format!("/proc/{}/net/tcp", peer.id())).expect("the table of sockets");
+    let address = |line: &str| {
+        let [_, local, _, "0A", ..] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
+        Some(Ipv4Addr::from(u32::from_str_radix(local.split_once(':')?.0, 16).ok()?.to_ne_bytes()).to_string())
+    };
+    table.lines().filter_map(address).collect()
+}
+
+fn one_interface() -> Outcome {
+    for (listen, client_host, devices, of_server, of_client) in [
+        ("127.0.0.1", Host::A, None, &["127.0.0.1"][..], &["127.0.0.1"][..]),
+        ("10.77.1.1", Host::B, None, &["10.77.1.1"], &["10.77.1.2"]),
+        ("10.77.1.1", Host::B, Some("eth0"), &["10.77.0.1", "10.77.1.1"], &["10.77.0.2"]),
+    ] {
+        let net = Net::new();
+        let env: Vec<_> = [("UCX_TLS", "tcp")].into_iter().chain(devices.map(|it| ("UCX_NET_DEVICES", it))).collect();
+        let mut server = Peer::start_in(Some(&net.host(Host::A)), "server", &env);
+        let address = server.listen(&format!("ucx://{listen}:0 mode=echo {PATIENT}"));
+        let mut client = Peer::start_in(Some(&net.host(client_host)), "client", &env);
+        talk(&mut client, &address, "ucx (tcp");
+
+        for (peer, expected) in [(&server, of_server), (&client, of_client)] {
+            assert_eq!(Vec::from_iter(listening(peer)), expected);
+        }
+        client.quit();
+        server.expect("ended");
+        server.quit();
+    }
+    Ok(())
+}
+
+/// As with `ssh -L`, each side's socket has a loopback peer, although the other side is on another host.
+fn proxy() -> Outcome {
+    for (client_allows, server_allows, lane) in
+        [("", "yes", "tcp"), ("yes", "", "tcp"), ("yes", "yes", "ucx (tcp/eth0")]
+    {
+        let net = Net::new();
+        let env = |allows| [("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "eth0"), ("UCRPC_BYPASS_PROXY", allows)];
+        let far = net.host(Host::A);
+        let mut server = Peer::start_in(Some(&far), "server", &env(server_allows));
+        let address = server.listen(&format!("auto://127.0.0.1:0 mode=echo {PATIENT}"));
+        let forward =
+            move |link: testkit::relay::Link| within(&far, || link.forward_through(|_| Pass::All, |_| Pass::All));
+        let relay = within(&net.host(Host::B), || Relay::start(&address, forward));
+
+        let mut client = Peer::start_in(Some(&net.host(Host::B)), "client", &env(client_allows));
+        let opened = talk(&mut client, relay.address(), lane);
+        assert!(lane != "tcp" || opened.get("text").contains("UCRPC_BYPASS_PROXY"), "{opened:?}");
+        client.quit();
+        server.expect("ended");
+        server.quit();
+    }
     Ok(())
 }

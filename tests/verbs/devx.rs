@@ -32,18 +32,20 @@ const UCX: (&str, &str) = ("SCHEME", "ucx");
 const BOTH_RC: (&str, &str) = ("UCX_TLS", "rc,ud");
 const ONLY_MLX5: (&str, &str) = ("UCX_TLS", "rc_x");
 const NO_DEVX: (&str, &str) = ("CARD_DEVX", "0");
+const NOT_BUILT: (&str, &str) = ("CARD_UCX_DEVX", "0");
 /// What UCX's own `ucx.conf` sets on Grace, from 1.20.1 on.
 const GRACE: (&str, &str) = ("UCX_IB_MLX5_DEVX_OBJECTS", "auto");
 const ON_DEMAND: (&str, &str) = ("UCX_REG_NONBLOCK_MEM_TYPES", "host");
 
 const MIXED: &str = "another_vendors_card_takes_neither_devx_nor_itself_away";
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 15] = [
     case("ucx_prefers_rc_verbs", &[UCX], &[], Some("off on ucx://")),
     case("ucx_with_only_rc_keeps_devx", &[UCX, ("UCX_TLS", "rc")], &[], None),
     case("a_client_without_devx_gets_rc_verbs", &[NO_DEVX], &[("CARD_DEVX", "1")], Some("gets no DEVX")),
     case("a_server_without_devx_gets_rc_verbs", &[], &[NO_DEVX], Some("the peer lacks DEVX")),
     case("a_kernel_without_event_channels_gets_rc_verbs", &[("CARD_DEVX_EVENTS", "0")], &[], Some("gets no DEVX")),
+    case("a_ucx_that_was_built_without_devx_gets_rc_verbs", &[NOT_BUILT], &[], Some("built without it")),
     case("the_user_may_switch_devx_off", &[("UCX_IB_MLX5_DEVX", "n")], &[], Some("switches DEVX off")),
     case("a_server_with_only_rc_mlx5_is_reached", &[UCX, BOTH_RC], &[ONLY_MLX5], None),
     case("a_client_with_only_rc_mlx5_is_served", &[UCX, ONLY_MLX5], &[BOTH_RC], None),
@@ -56,10 +58,10 @@ const CASES: [Case; 14] = [
 ];
 
 pub fn trials() -> Vec<Trial> {
-    // The system's UCX is too old for Grace's settings.
+    // The system's UCX is too old for Grace's settings, and for the card to take its DEVX away.
     let has_new_ucx = std::env::var_os("UCRPC_UCX_LIBRARY").is_some();
-    let cases =
-        CASES.iter().filter(|case| card_lane().contains("mlx5") && (has_new_ucx || !case.client.contains(&GRACE)));
+    let suits = |case: &&Case| has_new_ucx || [GRACE, NOT_BUILT].iter().all(|new| !case.client.contains(new));
+    let cases = CASES.iter().filter(|_| card_lane().contains("mlx5")).filter(suits);
     cases.map(|case| child::trial(format!("devx/{}", case.name), case.client)).collect()
 }
 

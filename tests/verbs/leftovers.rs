@@ -1,8 +1,13 @@
 //! Handshakes that do not finish leave no queue pairs behind, and a worker does not remember its peers for ever.
 
-use std::{fs, sync::Mutex, time::Duration};
+use std::{
+    fs, mem,
+    sync::{Arc, Mutex, mpsc},
+    time::Duration,
+};
 
 use libtest_mimic::Trial;
+use rustix::process::{Pid, Signal, kill_process};
 use testkit::{
     child::{self, Peer},
     relay::{Pass, Relay},
@@ -29,6 +34,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 const FULL_CARD: &str = "a_server_gives_up_a_client_whose_card_is_full";
 const LOST_ACCEPT: &str = "a_client_frees_what_a_lost_accept_has_left";
 const KILLED: &str = "an_unused_worker_ends_if_its_server_was_killed_before_the_accept";
+const PAUSED: &str = "a_server_that_pauses_after_its_accept_leaves_nothing";
 const MANY_PEERS: &str = "a_worker_that_has_met_many_peers_is_replaced";
 
 const UCX: &[(&str, &str)] = &[("SCHEME", "ucx"), ("UCX_TLS", "rc,ud,tcp")];
@@ -37,7 +43,9 @@ const OVER_UD: &[(&str, &str)] = &[("UCX_TLS", "ud")];
 pub fn trials() -> Vec<Trial> {
     let cases = [FULL_CARD, LOST_ACCEPT, KILLED, MANY_PEERS].map(|name| (name, "", &[][..]));
     let variants = [(FULL_CARD, "_on_ucx", UCX), (LOST_ACCEPT, "_on_ucx", UCX), (LOST_ACCEPT, "_over_ud", OVER_UD)];
-    let all = cases.into_iter().chain(variants);
+    // The system's UCX gives a paused peer up.
+    let paused = std::env::var_os("UCRPC_UCX_LIBRARY").map(|_| (PAUSED, "", &[][..]));
+    let all = paused.into_iter().chain(cases).chain(variants);
     all.map(|(name, variant, variables)| child::trial(format!("leftovers/{name}{variant}"), variables)).collect()
 }
 
@@ -47,6 +55,7 @@ pub async fn run(name: &str) {
         "full" => connect_with_a_full_card().await,
         _ if name.starts_with(FULL_CARD) => full_card().await,
         _ if name.starts_with(LOST_ACCEPT) => lost_accept().await,
+        PAUSED => paused().await,
         KILLED => killed().await,
         MANY_PEERS => many_peers().await,
         _ => panic!("there is no case {name}"),
@@ -183,6 +192,54 @@ async fn killed() {
 
     drop(first);
     SOON.until("the worker ends", || holds(queue_pairs() == 0, queue_pairs)).await;
+}
+
+/// The pause outlasts the channel's first handshake, the close timeout, and the 30 s after which UD would give a peer up. Whether a late request
+/// gets a new endpoint depends on a race, so there are several servers.
+async fn paused() {
+    set_close_timeout(CLOSE_TIMEOUT);
+    let (on, mut servers) = (dispatcher(), [(); 4].map(|()| Peer::start("store", "serve")));
+    let (addresses, pids) = (servers.each_mut().map(Peer::read_address), servers.each_ref().map(Peer::pid));
+    let mut lasting = Vec::new();
+    for address in &addresses {
+        lasting.push(connect(address, &on).await);
+    }
+    let held = || (queue_pairs(), pids.map(|pid| Counts::of(pid).get("queue_pairs")));
+    let before = held();
+
+    let signal = |pid: u32, signal| kill_process(Pid::from_raw(pid as i32).expect("a pid"), signal).expect("our child");
+    let (tell, has_stopped) = mpsc::channel();
+    let mut tripped = Vec::new();
+    for (address, pid) in addresses.iter().zip(pids) {
+        let tell = Arc::new(Mutex::new(Some(tell.clone())));
+        let relay = Relay::start(address, move |link| {
+            // Only the Accept for RDMA follows other messages.
+            let mut is_first = true;
+            let stop = |bytes: &[u8]| {
+                let is_accept = !mem::take(&mut is_first) && bytes.starts_with(b"UCRP\x01\x02");
+                if let Some(tell) = tell.lock().expect("no panic").take_if(|_| is_accept) {
+                    signal(pid, Signal::STOP);
+                    _ = tell.send(());
+                }
+                Pass::All
+            };
+            link.forward_through(|_| Pass::All, stop);
+        });
+        let client = EchoClient::new(Channel::builder(relay.address()).on(&on).connect_lazy().expect("an address"));
+        _ = client.echo(request("")).await;
+        has_stopped.recv_timeout(PATIENCE).expect("an accept");
+        tripped.push((client, relay));
+    }
+
+    tokio::time::sleep(Duration::from_secs(36)).await;
+    pids.into_iter().for_each(|pid| signal(pid, Signal::CONT));
+    for (client, _) in &tripped {
+        client.echo(request("")).timeout(PATIENCE).await.expect("a call");
+    }
+    drop(tripped);
+    Wait::up_to(PATIENCE * 2 / 3)
+        .until("only the first connections are left", || holds(held() == before, || (held(), before)))
+        .await;
 }
 
 async fn many_peers() {

@@ -12,6 +12,7 @@ mod cable;
 mod checks;
 mod costs;
 mod counts;
+mod demand;
 mod devx;
 mod flushes;
 mod hosts;
@@ -21,6 +22,7 @@ mod leftovers;
 mod paths;
 mod plain_ucx;
 mod queues;
+mod setups;
 mod silent;
 mod stalls;
 mod store;
@@ -48,6 +50,7 @@ fn trials() -> Vec<Trial> {
         bulk::trials(),
         checks::trials(),
         costs::trials(),
+        demand::trials(),
         devx::trials(),
         flushes::trials(),
         hosts::trials(),
@@ -57,6 +60,7 @@ fn trials() -> Vec<Trial> {
         paths::trials(),
         plain_ucx::trials(),
         queues::trials(),
+        setups::trials(),
         silent::trials(),
         stalls::trials(),
         stuck::trials(),
@@ -75,6 +79,7 @@ fn run(group: &str, case: &str) {
         "blocks" => runtime.block_on(blocks::run(case)),
         "bulk" => runtime.block_on(bulk::run(case)),
         "costs" => runtime.block_on(costs::run(case)),
+        "demand" => runtime.block_on(demand::run(case)),
         "devx" => runtime.block_on(devx::run(case)),
         "flushes" => runtime.block_on(flushes::run(case)),
         "hosts" => runtime.block_on(hosts::run(case)),
@@ -86,6 +91,8 @@ fn run(group: &str, case: &str) {
         "paths-server" => runtime.block_on(paths::serve()),
         "plain-ucx" => runtime.block_on(plain_ucx::run(case)),
         "queues" => runtime.block_on(queues::run(case)),
+        "setups" => setups::run(case),
+        "setups-client" => runtime.block_on(setups::run_client()),
         "stalls" => stalls::run(),
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),

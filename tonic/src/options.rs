@@ -26,6 +26,8 @@ pub(crate) struct Options {
     pub(crate) ping_timeout: Duration,
     pub(crate) tls: Option<Tls>,
     pub(crate) has_tonic_tls: bool,
+    /// `None` follows `UCRPC_REQUIRE`.
+    pub(crate) require_rdma: Option<bool>,
 }
 
 impl Default for Options {
@@ -42,6 +44,7 @@ impl Default for Options {
             ping_timeout: Duration::from_secs(20),
             tls: None,
             has_tonic_tls: false,
+            require_rdma: None,
         }
     }
 }

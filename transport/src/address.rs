@@ -126,10 +126,16 @@ impl Address {
     /// addresses stay the same.
     ///
     /// # Errors
-    /// [`ErrorKind::Invalid`] if the variable holds anything else, so that a typing error does not go unnoticed.
+    /// [`ErrorKind::Invalid`] if the variable holds anything else, so that a typing error does not go unnoticed. Also if
+    /// it would take the address away from `UCRPC_REQUIRE`.
     pub fn with_override(self) -> Result<Self, Error> {
         let Self::Auto(hp) = self else { return Ok(self) };
         match std::env::var("UCRPC_TRANSPORT").as_deref() {
+            Ok(other @ ("tcp" | "ucx")) if is_rdma_required()? => {
+                let text =
+                    format!("UCRPC_TRANSPORT={other} allows TCP, which UCRPC_REQUIRE=rdma forbids: unset one of them");
+                Err(Error::new(ErrorKind::Invalid, text))
+            }
             Ok("tcp") => Ok(Self::Tcp(hp)),
             Ok("ucx") => Ok(Self::Ucx(hp)),
             Ok("auto" | "") | Err(std::env::VarError::NotPresent) => Ok(Self::Auto(hp)),
@@ -141,6 +147,14 @@ impl Address {
                 ),
             )),
         }
+    }
+}
+
+/// Reads the environment variable `UCRPC_REQUIRE`.
+pub(crate) fn is_rdma_required() -> Result<bool, Error> {
+    match std::env::var_os("UCRPC_REQUIRE").unwrap_or_default() {
+        value if value.is_empty() || value == "rdma" => Ok(!value.is_empty()),
+        other => Err(Error::new(ErrorKind::Invalid, format!("UCRPC_REQUIRE must be rdma or empty, not {other:?}"))),
     }
 }
 

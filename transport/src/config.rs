@@ -59,7 +59,7 @@ pub struct DispatcherConfig {
     /// concern `shm://`.
     pub shared_memory: bool,
     /// The UCX transports that `auto://` may use. Default: [`Lanes::Rdma`]. With [`Lanes::All`], peers that have the
-    /// cluster key can also use UCX's shared memory and TCP, and UCX opens its own ports on every interface.
+    /// cluster key can also use UCX's shared memory and TCP, and UCX opens ports of its own, as on `ucx://`.
     pub lanes: Lanes,
     /// Gives the dispatcher short queues on RDMA cards, with which it pins about 10 MiB for each port. Default: no, which takes UCX's
     /// long queues if the process can afford them. Sizes that are set in UCX's own variables win.
@@ -198,7 +198,7 @@ pub struct ConnectionConfig {
     /// A host that is lost during a pause must miss TCP's probes for 3 s. If its socket is full, the probes back off,
     /// and it takes up to three times as long as the pause has lasted, but at most about 4 minutes.
     ///
-    /// UCX's transport `ud` has its own timeout of 30 s. On `ucx://`, the connection to a paused peer can also end
+    /// UCX's transport `ud` has its own timeout, usually 30 s. On `ucx://`, the connection to a paused peer can also end
     /// early when another peer dies or disconnects. That takes 2 s over UCX's shared memory, and 20 s over its TCP.
     ///
     /// Over RDMA, a silent peer costs other connections neither RDMA nor their calls. That does not hold in these cases:
@@ -240,6 +240,10 @@ pub struct ConnectionConfig {
     /// [`ConnectionInfo::faster_possible`](crate::ConnectionInfo::faster_possible) then says whether to open another
     /// connection without this. Default: no.
     pub tcp_first: bool,
+    /// Makes a dial fail with [`ErrorKind::NoUcx`](crate::ErrorKind::NoUcx) and the reason for the fallback, instead of opening over
+    /// TCP. RDMA and shared memory satisfy it, and so does an address that never leaves the host. `tcp_first` then has no effect.
+    /// Default: `None`, with which the variable `UCRPC_REQUIRE=rdma` demands it for `auto://` addresses. Listeners ignore both.
+    pub require_rdma: Option<bool>,
     /// Over UCX, send bodies of at least this many bytes by rendezvous. Default: `None`, which chooses by UCX
     /// transport.
     ///
@@ -305,6 +309,11 @@ impl ConnectionConfig {
         self
     }
 
+    /// Returns true if a dial to an `auto://` address must not open over TCP.
+    pub(crate) fn requires_rdma(&self) -> Result<bool, crate::Error> {
+        self.require_rdma.map_or_else(crate::address::is_rdma_required, Ok)
+    }
+
     pub(crate) fn has_own_keepalive(&self) -> bool {
         self.chosen().keepalive
     }
@@ -368,6 +377,7 @@ impl Default for ConnectionConfig {
             framers: Vec::new(),
             byte_stream: false,
             tcp_first: false,
+            require_rdma: None,
             rendezvous_from: None,
             tls: None,
             answer_timeout: None,
@@ -399,6 +409,7 @@ impl fmt::Debug for ConnectionConfig {
             .field("framers", &self.framers.iter().map(|f| f.name()).collect::<Vec<_>>())
             .field("byte_stream", &self.byte_stream)
             .field("tcp_first", &self.tcp_first)
+            .field("require_rdma", &self.require_rdma)
             .field("rendezvous_from", &self.rendezvous_from)
             .field("tls", &self.tls)
             .finish()

@@ -9,6 +9,7 @@
 //! it returns what is to happen next, and [`opening`] does that. `ucx+cm://` has no socket, and uses only [`curve`].
 
 mod curve;
+mod demand;
 mod dial;
 mod endpoint;
 mod handshake;

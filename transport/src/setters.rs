@@ -68,6 +68,7 @@ __setters! {
         tcp_first: bool,
         ;
         pause_timeout: Duration,
+        require_rdma: bool,
         rendezvous_from: u64,
         tls: Tls,
     }

@@ -1,5 +1,5 @@
 #!/bin/sh
-# swap-tree.sh VERSION...: swaps tonic in tests/swap as docs/tonic.md says, and runs that program.
+# swap-tree.sh VERSION...: swaps tonic in tests/swap with the commands of docs/deploying.md, which also run that program.
 # A VERSION is `locked` for the versions of the program's lock file, or `newest`.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -49,13 +49,21 @@ small_program 'tonic = "0.13"' 'tonic-types = "0.14"'
 first_command >/dev/null 2>said
 grep -q 'small keeps tonic 0.13' said || fail "an older tonic is not named: $(cat said)"
 
+# The block with the build for CI and the one for a cluster.
+manual=$(sed -n '/^# CI: plain tonic/,/^```/p' "$root/docs/deploying.md" | sed -e '$d' -e "s|\.\./ucrpc|\"\$root\"|")
+export root
+
 for version; do
     cd "$root"
     rm -rf target/swap/program
     cp -pR tests/swap target/swap/program
     cd target/swap/program
 
-    expected="log target: ucrpc_tonic
+    expected="log target: tonic
+etcd-client: gRPC
+swap-library: gRPC
+vllm-proto: gRPC
+log target: ucrpc_tonic
 etcd-client: gRPC
 swap-library: tunnel
 vllm-proto: tunnel"
@@ -64,17 +72,16 @@ vllm-proto: tunnel"
 
     swap=$(first_command)
     [ "$(files)" = "$before" ] || fail "the swap has changed a file of the program: run \`cargo update\` in tests/swap"
-    cargo build --quiet --locked --config "$swap" 2>../warnings || fail "$(cat ../warnings)"
-    [ ! -s ../warnings ] || fail "the swapped build warns: $(cat ../warnings)"
-    said=$("$CARGO_TARGET_DIR/debug/swap-tree")
-    [ "$said" = "$expected" ] || fail "the program says: $said"
+    sh -ec "$manual" >../said 2>../log || fail "the builds of docs/deploying.md fail: $(cat ../log)"
+    if grep '^warning' ../log; then fail "a build warns"; fi
+    [ "$(cat ../said)" = "$expected" ] || fail "the program says: $(cat ../said)"
 
     tree=$(cargo tree --quiet --locked)
     case $tree in *ucrpc-*) fail "the ordinary build has ucrpc" ;; esac
 
     [ "$(first_command)" = "$swap" ] || fail "a second run differs"
     # cargo's text would not do: it also reports waiting for a lock that another build holds.
-    cargo build --quiet --locked --config "$swap" --message-format=json >../artifacts
+    cargo build --quiet --release --locked --config "$swap" --message-format=json >../artifacts
     grep -q '"fresh":true' ../artifacts || fail "cargo has listed no artifact"
     if grep '"fresh":false' ../artifacts; then fail "a second run has caused a rebuild"; fi
     [ "$(files)" = "$before" ] || fail "the swapped build has changed a file of the program"

@@ -134,7 +134,11 @@ fn ask(peer: Option<(&str, &TlsArgs)>, env: &[(&str, &str)]) -> Result<Answer, F
     // The doctor reads UCX's log, whatever the user chose for programs.
     command.envs([("UCX_LOG_LEVEL", "info"), ("UCX_LOG_FILE", "stderr"), ("UCX_WARN_UNUSED_ENV_VARS", "y")]);
     // An override must not change what UCX can do. Another check reports it.
-    command.env_remove("UCX_LOG_FILE_SIZE").env_remove("UCRPC_TRANSPORT").envs(env.iter().copied());
+    command
+        .env_remove("UCX_LOG_FILE_SIZE")
+        .env_remove("UCRPC_TRANSPORT")
+        .env_remove("UCRPC_REQUIRE")
+        .envs(env.iter().copied());
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let out = read_all(child.stdout.take());

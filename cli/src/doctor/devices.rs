@@ -141,13 +141,15 @@ fn read(machine: &Machine, max_gids: Option<u32>) -> Vec<Device> {
         } else {
             managers.contains(&slot(machine, name)).then_some("it manages the host's own NVSwitches")
         };
+        // A scalable function is a child of its PCI function.
+        let numa_node = ["device", "device/.."].iter().find_map(|at| machine.number(&format!("{base}/{at}/numa_node")));
         Device {
             name: name.clone(),
             // Only a Soft-RoCE device has this file. It names the interface under it.
             is_rxe: machine.exists(&format!("{base}/parent")),
             is_efa: machine.link(&format!("{base}/device/driver")).is_some_and(|driver| driver.ends_with("/efa")),
             other_purpose,
-            node: machine.number(&format!("{base}/device/numa_node")).filter(|node| *node >= 0),
+            node: numa_node.filter(|node| *node >= 0),
             ports,
         }
     };

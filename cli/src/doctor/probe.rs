@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io::Write, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use ucrpc::transport::{
-    __private::{mlx5_obstacle, queue_pair_limit},
+    __private::{PortStatus, mlx5_obstacle, queue_pair_limit, rdma_ports, verbs_obstacle},
     Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Error, ErrorKind, FallbackReason, Lanes,
     ListenConfig, LocalDispatcher, Transport, UcxLibrary, ucx_report,
 };
@@ -29,6 +29,9 @@ pub(crate) struct Facts {
     /// How many queue pairs each of those RDMA devices has.
     #[serde(default)]
     pub(crate) queue_pairs: BTreeMap<String, u32>,
+    /// What libibverbs lacks for each usable device that UCX has not found.
+    #[serde(default)]
+    pub(crate) verbs_obstacles: BTreeMap<String, String>,
     /// Whether `rc_mlx5` is usable on this host's NVIDIA cards, or `None` if UCX has no RC transport for any of them.
     #[serde(default)]
     pub(crate) rc_mlx5: Option<RcMlx5>,
@@ -189,7 +192,9 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     let mut devices: Vec<_> = resources.iter().filter_map(|it| Some(it.device.split_once(':')?.0)).collect();
     devices.sort_unstable();
     devices.dedup();
+    let verbs_obstacles = verbs_obstacles(&devices);
     let facts = Facts {
+        verbs_obstacles,
         library: report.library.ok().map(library),
         unusable,
         resources: resources.iter().map(ToString::to_string).collect(),
@@ -206,6 +211,16 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     writeln!(out, "{json}")?;
     out.flush()?;
     Ok(())
+}
+
+/// Asks libibverbs about the usable devices that UCX has not `found`.
+fn verbs_obstacles(found: &[&str]) -> BTreeMap<String, String> {
+    let usable = rdma_ports("/".as_ref(), "").into_iter().filter(|(_, status)| *status == PortStatus::Usable);
+    let missing = |(port, _): (String, _)| {
+        let device = port.split(':').next().filter(|device| !found.contains(device))?;
+        Some((device.to_owned(), verbs_obstacle(device)?))
+    };
+    usable.filter_map(missing).collect()
 }
 
 /// UCX's module links the driver, so it loads only on a host that has one. It then calls `cuInit`.

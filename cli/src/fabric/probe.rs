@@ -178,7 +178,7 @@ impl Client {
     async fn connect_once(&self, thread: &Dispatcher, address: &Address, token: u64) -> Result<Channel, Fault> {
         let timeout = self.settings.timeout;
         let builder = peer::channel(address, Some(token.to_le_bytes().to_vec().into()), None);
-        let config = perf::connection_config(timeout, None).connect_timeout(timeout);
+        let config = perf::connection_config(timeout, None).connect_timeout(timeout).require_rdma(false);
 
         let connected = builder.transport(config).on(thread).timeout(timeout).connect().await;
         let channel =

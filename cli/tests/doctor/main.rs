@@ -3,6 +3,7 @@
 //!
 //! Each test runs the program without the misconfiguration and with it. The finding must appear only the second time.
 
+mod card;
 mod machine;
 mod planted;
 mod real;

@@ -269,7 +269,16 @@ impl ChannelBuilder {
     /// [`ConnectionConfig::pause_timeout`].
     pub fn transport(mut self, config: ConnectionConfig) -> Self {
         let tls = config.tls.clone().or(self.settings.connection.tls);
-        self.settings.connection = config.tls(tls);
+        let require_rdma = config.require_rdma.or(self.settings.connection.require_rdma);
+        self.settings.connection = config.tls(tls).require_rdma(require_rdma);
+        self
+    }
+
+    /// Keeps all calls off TCP. They wait for RDMA or shared memory, and fail with `ERDMA` and the reason if the server's connection
+    /// gets neither. A cluster uses only the servers that satisfy this. Default: no, unless the address is `auto://` and the
+    /// variable `UCRPC_REQUIRE` is `rdma`.
+    pub fn require_rdma(mut self, is_required: bool) -> Self {
+        self.settings.connection.require_rdma = Some(is_required);
         self
     }
 

@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -54,6 +55,18 @@ REDIRECT(int, __open_2, (const char *path, int flags), (path, flags))
 REDIRECT(int, __xstat, (int version, const char *path, struct stat *about), (version, path, about))
 REDIRECT(int, __xstat64, (int version, const char *path, struct stat64 *about), (version, path, about))
 
+// Appends the thread's name and the path to the file that CARD_OPENED names.
+static void note_open(const char *path) {
+    const char *list = begins_with(path, "/sys/class/infiniband") ? getenv("CARD_OPENED") : NULL;
+    int file = list ? REAL(open)(list, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0600) : -1;
+    if (file < 0) return;
+
+    char thread[16] = "";
+    prctl(PR_GET_NAME, thread);
+    dprintf(file, "%s %s\n", thread, path);
+    close(file);
+}
+
 EXPORT int open(const char *path, int flags, ...) {
     va_list arguments;
     va_start(arguments, flags);
@@ -64,6 +77,7 @@ EXPORT int open(const char *path, int flags, ...) {
     int file;
     if (open_generated(path, flags, &file)) return file;
 
+    note_open(path);
     char buffer[LONGEST_PATH];
     return REAL(open)(planted(path, buffer), flags, mode);
 }

@@ -357,3 +357,27 @@ fn port_files(host: u8, index: u8, port: &Port) -> Vec<(String, String)> {
     }
     files
 }
+
+/// [`plant`]s ports that the simulated ConnectX can open. Their interface is loopback, because RoCE needs one that exists.
+pub fn plant_connectx(root: &Path, host: u8, ports: &[Port]) {
+    plant(root, host, ports);
+    for port in ports {
+        let device = root.join("sys/class/infiniband").join(port.name.split(':').next().expect("a device"));
+        for (file, id) in [("vendor", "0x15b3\n"), ("device", "0x1021\n")] {
+            fs::write(device.join("device").join(file), id).expect("a file");
+        }
+        symlink("../../../bus/pci/drivers/mlx5_core", device.join("device/driver")).expect("a link");
+        for interface in fs::read_dir(device.join("ports/1/gid_attrs/ndevs")).into_iter().flatten() {
+            fs::write(interface.expect("an entry").path(), "lo\n").expect("a file");
+        }
+    }
+}
+
+/// A pod's RoCE ports, each of which reaches only its namesakes. Their tables of GIDs begin at `first_gids`, as with macvlans.
+pub fn pod(host: u8, first_gids: &[u8]) -> Vec<Port> {
+    let port = |(card, &first_gid)| Port {
+        link: Link::Roce { address: Some(([10, card, 0, host].into(), 24)), first_gid },
+        ..mlx5(card, 200, &format!("rail {card}"), 0)
+    };
+    (0..).zip(first_gids).map(port).collect()
+}

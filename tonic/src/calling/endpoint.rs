@@ -91,6 +91,16 @@ impl Endpoint {
         self
     }
 
+    /// Keeps all calls off TCP. They wait for a tunnel over RDMA or shared memory, and otherwise fail with `UNAVAILABLE` and the reason.
+    /// tonic has no such method.
+    ///
+    /// Without it, the variable `UCRPC_REQUIRE=rdma` does the same, except for endpoints whose own settings rule the tunnel out.
+    #[must_use]
+    pub fn require_rdma(mut self, is_required: bool) -> Self {
+        self.options.require_rdma = Some(is_required);
+        self
+    }
+
     /// Uses tonic's TLS, which keeps the channel on gRPC. [`Self::tls`] allows the tunnel.
     #[cfg(feature = "_tls-any")]
     pub fn tls_config(mut self, config: ClientTlsConfig) -> Result<Self, Error> {

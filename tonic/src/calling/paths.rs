@@ -115,7 +115,7 @@ impl Paths {
         };
 
         // If the tunnel has ended, the next server may have one too.
-        for _ in 0..2 {
+        for is_last in [false, true] {
             if open.is_none() {
                 open = Box::pin(self.await_tunnel(prober, &head)).await;
             }
@@ -126,10 +126,15 @@ impl Paths {
                 Err(Failure::NotRun(cause, unsent)) => {
                     body = *unsent;
                     // tonic has none of ucrpc's limits, so only this call moves.
-                    if cause.code() == ucrpc_rpc::Code::ELIMIT {
+                    let is_limit = cause.code() == ucrpc_rpc::Code::ELIMIT;
+                    if !is_limit {
+                        prober.on_break(&tunnel, &cause);
+                    }
+                    if prober.fallback.is_none() && (is_limit || is_last) {
+                        return Err(transport_error(broken(cause)));
+                    } else if is_limit {
                         break;
                     }
-                    prober.on_break(&tunnel, &cause);
                 }
             }
         }
@@ -139,7 +144,7 @@ impl Paths {
 
     /// Leaves half of the call's time for gRPC, so that it does not fail because RDMA is slow to start.
     async fn await_tunnel(&self, prober: &Arc<Prober>, head: &request::Parts) -> Option<Arc<ucrpc_rpc::Channel>> {
-        match self.exchanges.options.time_limit(&head.headers) {
+        match self.exchanges.options.time_limit(&head.headers).filter(|_| prober.fallback.is_some()) {
             Some(limit) => self.timeout(limit / 2, prober.tunnel()).await.ok()?,
             None => prober.tunnel().await,
         }
@@ -152,7 +157,8 @@ impl Paths {
 }
 
 async fn over_grpc(prober: &Arc<Prober>, head: request::Parts, body: Outgoing) -> Outcome {
-    let mut outcome = prober.fallback.channel().oneshot(Request::from_parts(head, Body::new(body))).await;
+    let Some(fallback) = &prober.fallback else { return Err(prober.refusal()) };
+    let mut outcome = fallback.channel().oneshot(Request::from_parts(head, Body::new(body))).await;
     match &mut outcome {
         Ok(response) => {
             if response.headers_mut().remove(&OFFER).is_some() {

@@ -2,18 +2,22 @@
 //!
 //! The first call waits for a probe, because a stream stays on the path on which it began. So does the first call after the
 //! tunnel has ended. If the probe fails, calls take gRPC. A gRPC response that offers the tunnel starts another probe in the background.
+//!
+//! A channel that requires RDMA has no gRPC. Its calls fail with the reason of the probe, and a later call starts the next one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::{ConnectError, transport::Error};
 use ucrpc_transport::{__private::Mutex, log};
 
 use super::dial::{Dialler, timers};
 use super::fallback::Fallback;
 use super::route::Route;
 use crate::clock::{is_paused, within};
+use crate::error::transport_error;
 
 /// How long calls wait for a server that does not answer a probe. The probe itself goes on.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -24,6 +28,9 @@ const SLOW: Duration = Duration::from_millis(250);
 /// The pauses after offers that led to no tunnel. A proxy forwards the offer, but not the tunnel.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
+
+/// For how long the failure of a probe answers the calls of a channel that requires RDMA.
+const REFUSAL: Duration = Duration::from_millis(100);
 
 /// What a call finds without waiting.
 pub(super) enum Known {
@@ -53,24 +60,34 @@ enum State {
 pub(super) struct Prober {
     state: watch::Sender<State>,
     dialler: Dialler,
-    pub(super) fallback: Fallback,
+    /// `None` if the channel requires RDMA.
+    pub(super) fallback: Option<Fallback>,
     runtime: Handle,
     /// The last route in the log. Each call probes a server that is down.
     reported: Mutex<String>,
+    last_failure: Mutex<String>,
 }
 
 impl Prober {
-    pub(super) fn new(dialler: Dialler, fallback: Fallback) -> Arc<Self> {
+    pub(super) fn new(dialler: Dialler, fallback: Option<Fallback>) -> Arc<Self> {
         Arc::new(Self {
             state: watch::Sender::new(State::Unknown),
             dialler,
             fallback,
             runtime: Handle::current(),
             reported: Mutex::default(),
+            last_failure: Mutex::default(),
         })
     }
 
     pub(super) fn route(&self) -> Route {
+        match self.findings() {
+            Route::Grpc(_) if self.fallback.is_none() => Route::Undecided,
+            route => route,
+        }
+    }
+
+    fn findings(&self) -> Route {
         if is_paused() {
             return Route::Grpc("tokio's clock is paused".to_owned());
         }
@@ -81,12 +98,26 @@ impl Prober {
         }
     }
 
+    /// The error for a call that has got no tunnel, and must not take gRPC.
+    pub(super) fn refusal(&self) -> Error {
+        let reason = if is_paused() { "tokio's clock is paused".to_owned() } else { self.last_failure.lock().clone() };
+        transport_error(ConnectError(format!("no tunnel over rdma to {}: {reason}", self.dialler.server).into()))
+    }
+
+    /// Returns true if the next call starts a probe.
+    fn is_due(&self, state: &State) -> bool {
+        match state {
+            State::Absent { since, .. } => self.fallback.is_none() && since.elapsed() >= REFUSAL,
+            state => matches!(state, State::Unknown),
+        }
+    }
+
     pub(super) fn known(&self) -> Known {
         match &*self.state.borrow() {
-            State::Probing { .. } | State::Absent { .. } => Known::Grpc,
+            state @ (State::Probing { .. } | State::Absent { .. }) if !self.is_due(state) => Known::Grpc,
             _ if is_paused() => Known::Grpc,
             State::Open(tunnel) => Known::Tunnel(tunnel.clone()),
-            State::Unknown | State::Awaited => Known::Nothing,
+            _ => Known::Nothing,
         }
     }
 
@@ -100,7 +131,7 @@ impl Prober {
     }
 
     async fn await_probe(self: &Arc<Self>) -> Option<Arc<ucrpc_rpc::Channel>> {
-        if self.change(|state| matches!(state, State::Unknown).then_some(State::Awaited)) {
+        if self.change(|state| self.is_due(state).then_some(State::Awaited)) {
             self.start(Duration::ZERO);
         }
 
@@ -184,7 +215,7 @@ impl Probe {
 
         let result = tokio::select! {
             result = dialler.open_tunnel() => result,
-            never = silence => never,
+            never = silence, if self.prober.fallback.is_some() => never,
         };
         self.result = Some(result);
     }
@@ -195,13 +226,16 @@ impl Drop for Probe {
         let absent = |reason| State::Absent { reason, since: Instant::now(), pause: self.pause };
 
         let is_open = matches!(self.result, Some(Ok(_)));
+        if let Some(Err(cause)) = &self.result {
+            *self.prober.last_failure.lock() = cause.to_string();
+        }
         self.prober.state.send_replace(match self.result.take() {
             Some(Ok(tunnel)) => State::Open(Arc::new(tunnel)),
             Some(Err(cause)) => absent(format!("the server showed no tunnel when it was last asked: {cause}")),
             None => absent("the channel's runtime has stopped".into()),
         });
-        if is_open {
-            self.prober.fallback.close();
+        if is_open && let Some(fallback) = &self.prober.fallback {
+            fallback.close();
         }
         self.prober.report();
     }

@@ -29,7 +29,11 @@ impl Options {
         if self.has_tonic_tls {
             return Some("tonic's TLS cannot guard the tunnel: replace `tls_config` with `tls`");
         }
+        Self::switched_off()
+    }
 
+    /// Why no channel and no server of this process uses the tunnel.
+    pub(crate) fn switched_off() -> Option<&'static str> {
         match std::env::var_os("UCRPC_TUNNEL").unwrap_or_default().to_str() {
             Some("" | "on") => None,
             Some("off") => Some("UCRPC_TUNNEL is off"),
@@ -37,8 +41,13 @@ impl Options {
         }
     }
 
+    /// Returns true if a channel's calls take neither gRPC nor a tunnel over TCP.
+    pub(crate) fn requires_rdma(&self) -> bool {
+        ucrpc_transport::__private::requires_rdma(&self.connection())
+    }
+
     pub(crate) fn connection(&self) -> ConnectionConfig {
-        let config = ConnectionConfig::default();
+        let config = ConnectionConfig::default().require_rdma(self.require_rdma);
         let Some(interval) = self.ping_interval else { return config };
 
         let deadline = interval.saturating_add(self.ping_timeout).min(LONGEST);

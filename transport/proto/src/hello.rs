@@ -11,9 +11,11 @@
 
 mod codec;
 pub mod rails;
+mod whereabouts;
 
 pub(crate) use codec::with_mac;
 pub use codec::{decode, encode};
+pub use whereabouts::Whereabouts;
 
 use super::{header::Credit, key};
 use crate::config::Lanes;

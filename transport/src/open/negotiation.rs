@@ -14,6 +14,7 @@ mod links;
 mod messages;
 mod offer;
 mod prove;
+mod proxy;
 mod rails;
 
 use std::{sync::Arc, time::Instant};
@@ -155,7 +156,7 @@ pub(super) struct Agreed {
     /// The peer speaks ours.
     terms: Option<Terms>,
     /// Why it does not use something faster.
-    reason: Option<FallbackReason>,
+    pub(super) reason: Option<FallbackReason>,
     /// The dispatcher that begins again with the socket, if it is that of a side connection or needs a UCX worker.
     elsewhere: Option<Arc<dispatcher::Shared>>,
 }
@@ -252,5 +253,5 @@ fn chooses_rails(features: u64, lanes: Lanes) -> bool {
 
 /// Whether this side asks for TCP first.
 fn is_tcp_first(cx: &Cx<'_>) -> bool {
-    cx.core.config.tcp_first && cx.dials() && matches!(cx.setup.address, Address::Auto(_))
+    cx.core.config.tcp_first && cx.dials() && !cx.setup.requires_rdma && matches!(cx.setup.address, Address::Auto(_))
 }

@@ -209,7 +209,7 @@ pub(super) fn has_room_for(ports: usize) -> bool {
 
 /// How many ports a worker will have, if any. A server may start before the first of them comes up.
 fn expected_ports(root: &Path, devices: &str) -> Option<u64> {
-    let states = States::read(root);
+    let states = States::read_own(root);
     let ports = states.usable(root, devices).or_else(|_| states.permitted(root, devices)).ok()?;
     Some(ports.len() as u64)
 }

@@ -1,6 +1,8 @@
 //! Finds the address that UCX gives an RDMA port, by the rules of its `uct_ib_device_select_gid`.
 
 use std::{
+    cmp::Reverse,
+    ffi::CStr,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::{Path, PathBuf},
     ptr,
@@ -80,16 +82,39 @@ fn gid_at(folder: &Path, index: u8) -> Option<Ipv6Addr> {
     line(&folder.join(format!("gids/{index}")))?.parse().ok().filter(|gid: &Ipv6Addr| !gid.is_unspecified())
 }
 
-/// The value of `UCX_IB_GID_INDEX` that a context for these ports needs.
+/// The ports that one context can have, and the value of `UCX_IB_GID_INDEX` that it needs for them.
 ///
-/// Without one, UCX passes over a port whose first entry is empty, as it is in a container with a macvlan. The index holds for all
-/// ports of a context, so there is none if it would change the address of any.
-pub(super) fn needed_index(root: &Path, ports: &[&str], settings: &Written) -> Option<u8> {
-    let has_entry = |port: &str, index| gid_at(&folder_of(root, port), index).is_some();
-    let index_of = |port: &str| Some(PortAddress::read(root, port, settings)?.index);
+/// Without an index, UCX passes over a port whose first entry is empty, as it is in a container with a macvlan. An index holds for all
+/// ports of a context, so it suits only those whose addresses are there. And UCX makes no worker if one of its ports has no address
+/// in `UCX_IB_ROCE_SUBNETS`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Choice<'a> {
+    pub(super) index: Option<u8>,
+    pub(super) left_out: Vec<&'a str>,
+}
 
-    let index = ports.iter().filter(|port| !has_entry(port, 0)).find_map(|port| index_of(port))?;
-    ports.iter().all(|port| index_of(port).map_or(!has_entry(port, index), |own| own == index)).then_some(index)
+impl<'a> Choice<'a> {
+    /// Keeps as much of the bandwidth of `ports` as it can.
+    pub(super) fn among(root: &Path, ports: &[&'a str], settings: &Written) -> Self {
+        let describe = |port: &&'a str| {
+            let index = PortAddress::read(root, port, settings).map(|address| address.index);
+            (*port, index, gid_at(&folder_of(root, port), 0).is_some(), gbit_of(root, port).max(1))
+        };
+        let ports: Vec<_> = ports.iter().map(describe).collect();
+
+        let with = |index: Option<u8>| {
+            let (kept, others): (Vec<&_>, Vec<&_>) = ports
+                .iter()
+                .partition(|(_, own, has_first, _)| own.is_some() && index.map_or(*has_first, |_| *own == index));
+            let rate: u32 = kept.iter().map(|(.., rate)| u32::from(*rate)).sum();
+            // UCX itself passes over a port without any GID.
+            let others = others.iter().filter(|(_, own, has_first, _)| own.or(index).is_some() || *has_first);
+            (Reverse(rate), Self { index, left_out: others.map(|(port, ..)| *port).collect() })
+        };
+        let needed = ports.iter().filter(|(_, own, has_first, _)| own.is_some() && !has_first).map(|(_, own, ..)| *own);
+        let best = needed.chain([None]).map(with).min_by_key(|(rate, choice)| (*rate, choice.index));
+        best.map(|(_, choice)| choice).unwrap_or_default()
+    }
 }
 
 /// The folder of a port in sysfs.
@@ -130,6 +155,23 @@ fn is_listed(subnets: &str, gid: Ipv6Addr) -> bool {
 
 /// The addresses of this host's interfaces as GIDs, each with the length of its prefix.
 pub(super) fn subnets() -> Vec<(Ipv6Addr, u8)> {
+    interfaces().into_iter().map(|(_, gid, prefix)| (gid, prefix)).collect()
+}
+
+/// The name of the interface that has one of this host's addresses. Loopback has all of its network.
+pub(super) fn interface_of(address: IpAddr) -> Option<String> {
+    let wanted = match address {
+        IpAddr::V4(address) => address.to_ipv6_mapped(),
+        IpAddr::V6(address) => address,
+    };
+    let has_it = |gid: &Ipv6Addr| *gid == wanted || address.is_loopback() && gid.to_canonical().is_loopback();
+    let (name, ..) = interfaces().into_iter().find(|(_, gid, _)| has_it(gid))?;
+    // A further address may have a label, such as `eth0:1`.
+    name.split(':').next().map(str::to_owned)
+}
+
+/// Each address of this host as a GID, between the name of its interface and the length of its prefix.
+fn interfaces() -> Vec<(String, Ipv6Addr, u8)> {
     let mut found = Vec::new();
     let mut first = ptr::null_mut();
     // SAFETY: a place to write to.
@@ -143,7 +185,9 @@ pub(super) fn subnets() -> Vec<(Ipv6Addr, u8)> {
         // SAFETY: both are null, or socket addresses in that list.
         if let (Some(gid), Some(mask)) = unsafe { (as_gid(entry.ifa_addr), as_gid(entry.ifa_netmask)) } {
             let host_bits = mask.to_bits().trailing_zeros() as u8;
-            found.push((gid, 128 - host_bits));
+            // SAFETY: each entry has a name that ends with zero.
+            let name = unsafe { CStr::from_ptr(entry.ifa_name) };
+            found.push((name.to_string_lossy().into_owned(), gid, 128 - host_bits));
         }
         next = entry.ifa_next;
     }
@@ -197,25 +241,30 @@ mod tests {
     }
 
     #[test]
-    fn ucx_gets_an_index_only_if_it_needs_one_that_suits_all_ports() {
+    fn a_context_gets_the_fastest_ports_that_can_share_an_index() {
         let machine = Machine::mlx5(5);
         for (card, index) in [(0, 0), (0, 5), (1, 5), (2, 5), (3, 9)] {
             let gid = if index == 0 { "fe80::1".to_owned() } else { format!("::ffff:10.{card}.0.7") };
             machine.set_gid(&format!("mlx5_{card}"), index, &gid, "RoCE v2");
         }
 
-        let index = |ports: &str, subnets: &str| {
+        let check = |ports: &str, subnets: &str, index, left_out: &[&str]| {
             let settings = Written::from([("UCX_IB_ROCE_SUBNETS".to_owned(), subnets.to_owned())]);
-            needed_index(machine.root(), &ports.split(' ').collect::<Vec<_>>(), &settings)
+            let choice = Choice::among(machine.root(), &ports.split(' ').collect::<Vec<_>>(), &settings);
+            assert_eq!((choice.index, &choice.left_out[..]), (index, left_out), "{ports}");
         };
-        assert_eq!(index("mlx5_0:1", "all"), None);
-        assert_eq!(index("mlx5_4:1 mlx5_0:1 mlx5_1:1 mlx5_2:1", "all"), Some(5));
-        assert_eq!(index("mlx5_1:1 mlx5_3:1", "all"), None);
-        assert_eq!(index("mlx5_1:1 mlx5_2:1", "10.1.0.0/16"), None);
+        check("mlx5_0:1", "all", None, &[]);
+        check("mlx5_0:1", "10.9.0.0/16", None, &["mlx5_0:1"]);
+        check("mlx5_4:1 mlx5_0:1 mlx5_1:1 mlx5_2:1", "all", Some(5), &["mlx5_4:1"]);
+        check("mlx5_1:1 mlx5_2:1", "10.1.0.0/16", Some(5), &["mlx5_2:1"]);
+        check("mlx5_1:1 mlx5_2:1 mlx5_3:1", "all", Some(5), &["mlx5_3:1"]);
+        machine.write("sys/class/infiniband/mlx5_3/ports/1/rate", "400 Gb/sec (4X NDR)");
+        check("mlx5_1:1 mlx5_2:1 mlx5_3:1", "all", Some(9), &["mlx5_1:1", "mlx5_2:1"]);
     }
 
     #[test]
     fn the_subnet_of_loopback_is_found() {
         assert!(subnets().contains(&(Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 96 + 8)));
+        assert_eq!(interface_of([127, 0, 0, 9].into()).as_deref(), Some("lo"));
     }
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ucx_sys as sys;
 
-use super::{Context, Mlx5Obstacle, lanes, queues::QueueSize, resources::UcxResource};
+use super::{Context, Mlx5Obstacle, Scope, gids::PortAddress, lanes, queues::QueueSize, resources::UcxResource};
 use crate::{config::Lanes, error::FallbackReason};
 
 /// A setting of UCX for which this crate has a default.
@@ -63,7 +63,17 @@ pub struct UcxReport {
 /// Use this for diagnosis: it reads the library's file and opens the devices, which can take seconds. Loading UCX adds variables
 /// to the environment of the process, like the first connection over UCX does.
 pub fn ucx_report() -> UcxReport {
-    report(sys::load().map(library).map_err(lanes::not_loaded), Context::get(Lanes::All, QueueSize::Usual))
+    let library = sys::load().map(library).map_err(lanes::not_loaded);
+    let context = Context::get(Lanes::All, QueueSize::Usual);
+    let mut report = report(library, context.clone());
+
+    // `auto://` also uses the ports that need contexts of their own.
+    if let (Ok(context), Ok(resources)) = (context, &mut report.resources) {
+        let alone = |port: &PortAddress| Context::get(Scope::Ports(vec![port.clone()]), QueueSize::Usual).ok();
+        resources.extend(context.apart.iter().filter_map(alone).flat_map(|other| other.resources.clone()));
+        resources.sort();
+    }
+    report
 }
 
 /// Reports the state of UCX without loading or starting it. `None` if nothing has used it yet, although it may work.

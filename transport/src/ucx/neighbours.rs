@@ -11,6 +11,9 @@
 
 use std::{borrow::Cow, os::unix::fs::MetadataExt, sync::LazyLock};
 
+use once_cell::race::OnceBox;
+use sha2::{Digest, Sha256};
+
 use super::address;
 
 /// The word of the handshake's settings text that names the namespaces. It is the last one.
@@ -47,6 +50,15 @@ impl Process {
     fn can_share_memory(self, peer: Self) -> bool {
         self.user == peer.user && self.network == peer.network && (self.pids == peer.pids || self.id == peer.id)
     }
+}
+
+/// A number that only the processes in this network namespace of this host have. `None` without `/proc`.
+pub(crate) fn network_namespace() -> Option<u64> {
+    static BOOT: OnceBox<Option<String>> = OnceBox::new();
+    let boot = BOOT.get_or_init(|| Box::new(super::gids::line("/proc/sys/kernel/random/boot_id".as_ref()))).as_ref()?;
+    let inode = std::fs::metadata("/proc/thread-self/ns/net").ok()?.ino();
+    let digest = Sha256::digest(format!("{boot} {inode}"));
+    digest.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Appends this process's word to `settings`, whose end gives way if the result would be longer than `max` bytes.

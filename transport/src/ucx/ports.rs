@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ffi::OsString,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -20,6 +21,9 @@ use crate::{error::FallbackReason, error::FallbackReasonExt, lock::Mutex};
 
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 pub(super) const FRESH: Duration = Duration::from_millis(100);
+
+/// The state of a port whose device was not asked.
+const UNASKED: &str = "unknown";
 
 /// Says that an RDMA port is usable, or gives the first reason why it is not.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,8 +43,8 @@ pub enum PortStatus {
 /// All RDMA ports of the machine by name, such as `mlx5_0:1`. `root` is the root of the file system, and `devices` the value of
 /// `UCX_NET_DEVICES`, which may be empty. This does not load UCX.
 pub fn rdma_ports(root: &Path, devices: &str) -> Vec<(String, PortStatus)> {
-    let states = States::read(root);
-    states.0.keys().map(|port| (port.clone(), states.status(root, devices, port))).collect()
+    let (states, files) = (States::read(root), DeviceFiles::read(root));
+    states.0.keys().map(|port| (port.clone(), states.status(&files, devices, port))).collect()
 }
 
 /// The state of each RDMA port of a machine, such as `active` for `mlx5_0:1`.
@@ -50,17 +54,30 @@ pub(super) struct States(BTreeMap<String, String>);
 impl States {
     /// Reads the states. `root` is the root of the file system.
     pub(super) fn read(root: &Path) -> Self {
+        Self::read_some(root, |_| true)
+    }
+
+    /// Reads the states of the devices that this process can open. A container may see hundreds of others.
+    pub(super) fn read_own(root: &Path) -> Self {
+        let files = DeviceFiles::read(root);
+        Self::read_some(root, |device| files.check_access(device).is_ok())
+    }
+
+    /// Lists all ports, but asks only the devices that `picks` returns true for. Each question goes to a card's firmware.
+    fn read_some(root: &Path, picks: impl Fn(&str) -> bool) -> Self {
         let list = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
         let mut states = BTreeMap::new();
         for device in list(root.join("sys/class/infiniband")) {
+            let name = device.file_name().to_string_lossy().into_owned();
+            let is_asked = picks(&name);
             for port in list(device.path().join("ports")) {
-                // `4: ACTIVE`.
-                let text = std::fs::read_to_string(port.path().join("state")).unwrap_or_else(|_| "unreadable".into());
-                let state = text.trim().rsplit(' ').next().unwrap_or_default().to_ascii_lowercase();
-                states.insert(
-                    format!("{}:{}", device.file_name().to_string_lossy(), port.file_name().to_string_lossy()),
-                    state,
-                );
+                let port = format!("{name}:{}", port.file_name().to_string_lossy());
+                let state = if is_asked {
+                    state_of(root, &port).unwrap_or_else(|| "unreadable".into())
+                } else {
+                    UNASKED.into()
+                };
+                states.insert(port, state);
             }
         }
         Self(states)
@@ -75,10 +92,10 @@ impl States {
         self.0.keys().filter(|port| self.is_up(port))
     }
 
-    fn status(&self, root: &Path, devices: &str, port: &str) -> PortStatus {
+    fn status(&self, files: &DeviceFiles, devices: &str, port: &str) -> PortStatus {
         if !is_port_listed(devices, port) {
             PortStatus::Excluded
-        } else if let Err(obstacle) = check_access(root, device_of(port)) {
+        } else if let Err(obstacle) = files.check_access(device_of(port)) {
             obstacle
         } else if !self.is_up(port) {
             PortStatus::Down(self.0[port].clone())
@@ -101,7 +118,8 @@ impl States {
             return no_device(format!("UCX_NET_DEVICES={devices} allows no rdma port: name one, such as {example}"));
         };
 
-        ports.retain(|port| check_access(root, device_of(port)).is_ok());
+        let files = DeviceFiles::read(root);
+        ports.retain(|port| files.check_access(device_of(port)).is_ok());
         if ports.is_empty() {
             let device = device_of(first);
             return no_device(format!("this process cannot open {device}: give it access to /dev/infiniband/uverbs*"));
@@ -123,6 +141,11 @@ impl States {
         }
         Ok(ports)
     }
+}
+
+/// Reads a state such as `4: ACTIVE`, and returns its last word in lower case.
+fn state_of(root: &Path, port: &str) -> Option<String> {
+    Some(gids::line(&gids::folder_of(root, port).join("state"))?.rsplit(' ').next()?.to_ascii_lowercase())
 }
 
 /// `mlx5_0` for `mlx5_0:1`.
@@ -158,20 +181,34 @@ fn stands_for(entry: &str, name: &str) -> bool {
 }
 
 /// A container sees all devices of its host in sysfs, but has only the device files that it was given.
-fn check_access(root: &Path, device: &str) -> Result<(), PortStatus> {
-    let files = root.join("dev/infiniband");
-    let verbs = std::fs::read_dir(root.join("sys/class/infiniband_verbs")).into_iter().flatten().flatten();
-    let owners: Vec<_> = verbs.map(|entry| (gids::line(&entry.path().join("ibdev")), entry.file_name())).collect();
+struct DeviceFiles {
+    folder: PathBuf,
+    /// The name of each device's file.
+    files: BTreeMap<String, OsString>,
+    /// The kernel has named files, and a device for each.
+    is_complete: bool,
+}
 
-    let may_open = match owners.iter().find(|(owner, _)| owner.as_deref() == Some(device)) {
-        Some((_, file)) => access(files.join(file), Access::READ_OK | Access::WRITE_OK).is_ok(),
-        None if !owners.is_empty() && owners.iter().all(|(owner, _)| owner.is_some()) => {
-            return Err(PortStatus::NoVerbs);
-        }
-        // libibverbs may still learn the file's name over netlink.
-        None => files.exists(),
-    };
-    if may_open { Ok(()) } else { Err(PortStatus::NoDeviceFile) }
+impl DeviceFiles {
+    fn read(root: &Path) -> Self {
+        let verbs = std::fs::read_dir(root.join("sys/class/infiniband_verbs")).into_iter().flatten().flatten();
+        // The folder also has the file `abi_version`.
+        let verbs = verbs.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"uverbs"));
+        let owners: Vec<_> =
+            verbs.map(|entry| Some((gids::line(&entry.path().join("ibdev"))?, entry.file_name()))).collect();
+        let is_complete = !owners.is_empty() && owners.iter().all(Option::is_some);
+        Self { folder: root.join("dev/infiniband"), files: owners.into_iter().flatten().collect(), is_complete }
+    }
+
+    fn check_access(&self, device: &str) -> Result<(), PortStatus> {
+        let may_open = match self.files.get(device) {
+            Some(file) => access(self.folder.join(file), Access::READ_OK | Access::WRITE_OK).is_ok(),
+            None if self.is_complete => return Err(PortStatus::NoVerbs),
+            // libibverbs may still learn the file's name over netlink.
+            None => self.folder.exists(),
+        };
+        if may_open { Ok(()) } else { Err(PortStatus::NoDeviceFile) }
+    }
 }
 
 /// How well a context suits the ports that are up.
@@ -235,13 +272,25 @@ impl Ports {
     /// How well the context suits the ports now, or a moment ago.
     pub(super) fn fit(&self, now: Instant) -> Fit {
         let recent = self.seen.lock().last.filter(|(at, _)| now.saturating_duration_since(*at) < FRESH);
-        recent.map_or_else(|| self.judge(&States::read(&self.root), now), |(_, fit)| fit)
+        recent.map_or_else(|| self.judge(&self.read_states(), now), |(_, fit)| fit)
+    }
+
+    /// Reads only the states that matter to the context, because this runs on a dispatcher.
+    fn read_states(&self) -> States {
+        if !self.takes_all {
+            return States(
+                self.used.iter().filter_map(|port| Some((port.clone(), state_of(&self.root, port)?))).collect(),
+            );
+        }
+        let files = DeviceFiles::read(&self.root);
+        let is_used = |device: &str| self.used.iter().any(|port| device_of(port) == device);
+        States::read_some(&self.root, |device| is_used(device) || files.check_access(device).is_ok())
     }
 
     /// How well the context suits ports with these states, which were read at `now`.
     pub(super) fn judge(&self, states: &States, now: Instant) -> Fit {
         let mut seen = self.seen.lock();
-        seen.unwanted.retain(|port| states.is_up(port));
+        seen.unwanted.retain(|port| states.is_up(port) || states.0.get(port).is_some_and(|state| state == UNASKED));
         // Listing a folder also fails without a free descriptor.
         let is_removed = |port: &String| {
             !states.0.contains_key(port) && !self.root.join("sys/class/infiniband").join(device_of(port)).exists()
@@ -360,6 +409,7 @@ mod tests {
     fn a_device_that_the_kernel_gives_no_verbs_is_not_usable() {
         let machine = Machine::mlx5(1);
         machine.set_state("smi0", ACTIVE);
+        machine.write("sys/class/infiniband_verbs/abi_version", "6");
         let statuses = || rdma_ports(machine.root(), "").into_iter().map(|(_, status)| status).collect::<Vec<_>>();
         assert_eq!(statuses(), [PortStatus::Usable, PortStatus::NoVerbs]);
 

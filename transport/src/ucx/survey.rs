@@ -5,7 +5,8 @@ use std::{net::Ipv6Addr, ops::RangeInclusive, path::Path, sync::Arc, time::Insta
 use super::{
     conf::{self, Written},
     gids::{self, GidKind, PortAddress, line},
-    ports::{FRESH, States},
+    ports::{FRESH, States, device_of},
+    verbs,
 };
 use crate::{error::FallbackReason, error::FallbackReasonExt, lock::Mutex, memory::per_process::PerProcess};
 
@@ -26,7 +27,7 @@ pub(crate) struct UsablePort {
 /// The usable ports, and what the user's settings say about them.
 #[derive(Debug)]
 pub(crate) struct Survey {
-    /// At least one, in the order of their devices' numbers.
+    /// At least one, in the order in which UCX finds their devices.
     pub(crate) ports: Vec<UsablePort>,
     /// The highest rate that one of the other permitted ports shows, and at least 1. It is 0 if there is none.
     pub(crate) dormant_rate: u16,
@@ -40,7 +41,7 @@ pub(crate) struct Survey {
 pub(crate) type Surveyed = Result<Arc<Survey>, FallbackReason>;
 
 impl Survey {
-    /// The ports now, or a moment ago. This blocks while the kernel asks each device. It does not load UCX.
+    /// The ports now, or a moment ago. This blocks while the kernel asks each device. If a port is usable, it also loads UCX.
     pub(crate) fn take() -> Surveyed {
         static LAST: PerProcess<Mutex<Option<(Instant, Surveyed)>>> = PerProcess::new(Mutex::default);
 
@@ -49,20 +50,40 @@ impl Survey {
             return survey.clone();
         }
 
-        let survey = Self::read(Path::new("/"), &conf::current(), &gids::subnets()).map(Arc::new);
+        let survey = Self::read(Path::new("/"), &conf::current(), &gids::subnets(), verbs::devices).map(Arc::new);
         *last = Some((Instant::now(), survey.clone()));
         survey
     }
 
-    fn read(root: &Path, settings: &Written, subnets: &[(Ipv6Addr, u8)]) -> Result<Self, FallbackReason> {
-        let states = States::read(root);
+    /// `listed` returns the devices of libibverbs, if they are known.
+    fn read(
+        root: &Path,
+        settings: &Written,
+        subnets: &[(Ipv6Addr, u8)],
+        listed: impl FnOnce() -> Option<Vec<String>>,
+    ) -> Result<Self, FallbackReason> {
+        let states = States::read_own(root);
         let devices = settings.get("UCX_NET_DEVICES").map_or("", String::as_str);
         let mut names = states.usable(root, devices)?;
         names.sort_by_key(|name| name.len());
 
-        let ports: Vec<_> = names.iter().filter_map(|name| UsablePort::read(root, name, settings, subnets)).collect();
+        let mut ports: Vec<_> =
+            names.iter().filter_map(|name| UsablePort::read(root, name, settings, subnets)).collect();
         if ports.is_empty() {
-            return Err(FallbackReason::port_down(names[0], "without a gid: check its address, and UCX_IB_GID_INDEX"));
+            return Err(FallbackReason::port_down(
+                names[0],
+                "without a gid: check its address, UCX_IB_ROCE_SUBNETS and UCX_IB_GID_INDEX",
+            ));
+        }
+
+        // UCX pairs the ports of two workers in the order of libibverbs, which is that in which the kernel has registered the devices.
+        if let Some(listed) = listed() {
+            let place = |port: &UsablePort| listed.iter().position(|device| device == device_of(&port.address.name));
+            ports.retain(|port| place(port).is_some());
+            ports.sort_by_key(place);
+            if ports.is_empty() {
+                return Err(FallbackReason::NoDevice(verbs::no_provider(device_of(names[0])).into()));
+            }
         }
 
         let dormant = states.permitted(root, devices)?.into_iter().filter(|name| !names.contains(name));
@@ -89,6 +110,9 @@ impl UsablePort {
             None => subnets.iter().find(|(gid, _)| *gid == address.gid).map_or(64, |(_, prefix)| *prefix),
         };
 
+        // A scalable function is a child of its PCI function.
+        let of_pci =
+            |file: &str| ["../../device", "../../device/.."].iter().find_map(|at| line(&folder.join(at).join(file)));
         let range = |text: &str| {
             let (first, last) = text.split_once('-').unwrap_or((text, text));
             Some(first.parse().ok()?..=last.parse().ok()?)
@@ -98,8 +122,8 @@ impl UsablePort {
             prefix,
             rate: gids::gbit_of(root, name),
             sm_lid: u16::from_str_radix(value("sm_lid").trim_start_matches("0x"), 16).unwrap_or(0),
-            numa_node: value("../../device/numa_node").parse().unwrap_or(0),
-            cpus: value("../../device/local_cpulist").split(',').filter_map(range).collect(),
+            numa_node: of_pci("numa_node").and_then(|node| node.parse().ok()).unwrap_or(0),
+            cpus: of_pci("local_cpulist").unwrap_or_default().split(',').filter_map(range).collect(),
         })
     }
 }
@@ -124,11 +148,21 @@ mod tests {
             [("UCX_NET_DEVICES", "^mlx5_3:1"), ("UCX_MAX_RNDV_RAILS", "4"), ("UCX_IB_ROCE_LOCAL_SUBNET", "Y")];
         let settings = Written::from(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let subnets = [("::ffff:10.0.10.1".parse().expect("an address"), 120)];
-        let survey = Survey::read(machine.root(), &settings, &subnets).expect("two have a gid and are allowed");
+        let survey =
+            Survey::read(machine.root(), &settings, &subnets, || None).expect("two have a gid and are allowed");
 
         let [first, last] = &survey.ports[..] else { panic!("{survey:?}") };
         assert_eq!([&first.address.name, &last.address.name], ["mlx5_2:1", "mlx5_10:1"]);
         assert_eq!((last.prefix, last.rate, last.numa_node, &last.cpus[..]), (120, 400, 1, &[8..=15, 24..=24][..]));
         assert_eq!((survey.width, survey.stays_in_subnet), (4, true));
+
+        let names = |listed: &str| {
+            let survey =
+                Survey::read(machine.root(), &settings, &[], || Some(listed.split(' ').map(Into::into).collect()));
+            survey.map(|survey| survey.ports.into_iter().map(|port| port.address.name).collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(names("mlx5_10 mlx5_3 mlx5_2").as_deref(), Ok("mlx5_10:1 mlx5_2:1"));
+        assert_eq!(names("mlx5_10").as_deref(), Ok("mlx5_10:1"));
+        assert!(names("").is_err_and(|reason| reason.to_string().contains("no provider for mlx5_2")));
     }
 }

@@ -2,10 +2,11 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::{CStr, c_char, c_int, c_void},
+    ffi::{CStr, CString, c_char, c_int, c_uint, c_void},
     io, mem,
+    os::unix::ffi::OsStrExt,
     path::Path,
-    ptr::NonNull,
+    ptr::{self, NonNull},
 };
 
 use super::gids::line;
@@ -125,6 +126,21 @@ impl Verbs {
         }
     }
 
+    /// The names of all devices. `None` if the kernel cannot be asked.
+    fn names(&self) -> Option<Vec<String>> {
+        let mut count = 0;
+
+        // SAFETY: the list has `count` devices, each with a name, which is copied before the list is freed.
+        unsafe {
+            let list = (self.get_device_list)(&mut count)?;
+            let name =
+                |index| CStr::from_ptr((self.get_device_name)(list.add(index).read())).to_string_lossy().into_owned();
+            let names = (0..count as usize).map(name).collect();
+            (self.free_device_list)(list);
+            Some(names)
+        }
+    }
+
     /// Opens the device with this name. The caller closes it.
     pub(super) fn open(&self, name: &str) -> Option<Object> {
         let mut count = 0;
@@ -140,6 +156,44 @@ impl Verbs {
             context
         }
     }
+}
+
+/// Has UCX load its modules, and with them its own choice of libibverbs. It would otherwise do that for its first context.
+fn load_modules() -> Option<()> {
+    let ucx = ucx_sys::load().ok()?;
+    let library = loaded(&CString::new(ucx.path().as_os_str().as_bytes()).ok()?)?;
+    let (mut components, mut count) = (ptr::null_mut(), 0);
+
+    // SAFETY: the library stays open, and the search includes its libuct. The signatures are those of `uct/api/uct.h`.
+    unsafe {
+        let find = |name: &CStr| libc::dlsym(library.as_ptr(), name.as_ptr());
+        let query: Option<unsafe extern "C" fn(*mut *mut c_void, *mut c_uint) -> i8> =
+            mem::transmute(find(c"uct_query_components"));
+        let release: Option<unsafe extern "C" fn(*mut c_void)> = mem::transmute(find(c"uct_release_component_list"));
+        let (query, release) = query.zip(release)?;
+        (query(&mut components, &mut count) == 0).then(|| release(components))
+    }
+}
+
+/// The devices for which libibverbs has a provider, in the order in which UCX opens them. This loads UCX. `None` if that has no libibverbs.
+pub(super) fn devices() -> Option<Vec<String>> {
+    load_modules()?;
+    Verbs::find()?.names()
+}
+
+pub(super) fn no_provider(device: &str) -> String {
+    format!("libibverbs has no provider for {device}: install ibverbs-providers, or the rdma-core of the card's vendor")
+}
+
+/// Says what libibverbs lacks for a device such as `mlx5_0`, which the process can open and UCX has not found.
+pub fn verbs_obstacle(device: &str) -> Option<String> {
+    load_modules()?;
+    let Some(verbs) = Verbs::find() else {
+        return Some(
+            "ucx has not loaded libibverbs: install libibverbs1 and ibverbs-providers, and check UCX_MODULES".into(),
+        );
+    };
+    verbs.names()?.iter().all(|name| name != device).then(|| no_provider(device))
 }
 
 /// How many queue pairs a device such as `mlx5_0` has for all processes together. `None` unless UCX has loaded libibverbs, and the

@@ -81,7 +81,7 @@ const HOSTS: &[Step] = &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
             "cargo test --workspace --test lost_host -- --ignored --test-threads=5",
-            "cargo test --workspace --test doctor -- --ignored",
+            "cargo test --workspace --test doctor -- --ignored --skip=card::",
         ],
         long: FULL_COUNTS,
         ..STEP
@@ -151,6 +151,10 @@ const CARDS: &[Step] = &[
              cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) flushes/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx prlimit --memlock=1073741824 \
              cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) devx/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) setups/",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test doctor -- --ignored card::",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) leftovers/",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \

@@ -1,10 +1,20 @@
 //! Environment variables and files that configure ucrpc and UCX: misspelt, conflicting, or harmful.
 
+use ucrpc::transport::__private::has_rdma_lane;
+
 use super::{Evidence, Finding, is_no, is_yes};
 
 /// ucrpc's variables.
-const OURS: &[&str] =
-    &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST", "UCRPC_WAIT", "UCRPC_MAX_FLOWS"];
+const OURS: &[&str] = &[
+    "UCRPC_TRANSPORT",
+    "UCRPC_UCX_LIBRARY",
+    "UCRPC_KEY_FILE",
+    "UCRPC_TRUST",
+    "UCRPC_WAIT",
+    "UCRPC_MAX_FLOWS",
+    "UCRPC_REQUIRE",
+    "UCRPC_BYPASS_PROXY",
+];
 
 /// Common variables of UCX, to find out what a misspelt one means.
 const KNOWN: &[&str] = &[
@@ -61,6 +71,25 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     found
 }
 
+fn demand(evidence: &Evidence<'_>) -> Option<Finding> {
+    let value = evidence.machine.env("UCRPC_REQUIRE").filter(|value| !value.is_empty())?;
+    let has_rdma = evidence.facts().is_some_and(|facts| facts.resources.iter().any(|it| has_rdma_lane(it)));
+    Some(match evidence.machine.env("UCRPC_TRANSPORT") {
+        _ if value != "rdma" => Finding::error("ucrpc-require", format!("UCRPC_REQUIRE={value} is not rdma"))
+            .effect("all channels to auto:// addresses fail")
+            .fix("unset UCRPC_REQUIRE, or set it to rdma"),
+        Some(other @ ("tcp" | "ucx")) => {
+            Finding::error("ucrpc-require", format!("UCRPC_TRANSPORT={other} contradicts UCRPC_REQUIRE=rdma"))
+                .effect("all auto:// addresses fail")
+                .fix("unset one of them")
+        }
+        _ if has_rdma => Finding::ok("ucrpc-require", "UCRPC_REQUIRE=rdma: auto:// does not fall back to TCP"),
+        _ => Finding::error("ucrpc-require", "UCRPC_REQUIRE=rdma, and this host has no usable RDMA")
+            .effect("calls to other hosts fail")
+            .fix("see the findings about RDMA and UCX, or unset UCRPC_REQUIRE"),
+    })
+}
+
 /// `UCRPC_*`.
 fn ours(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -78,6 +107,7 @@ fn ours(evidence: &Evidence<'_>) -> Vec<Finding> {
                 .fix("unset UCRPC_TRANSPORT, or set it to tcp, ucx or auto"),
         ),
     }
+    found.extend(demand(evidence));
     if let Some(other) =
         evidence.machine.env("UCRPC_WAIT").filter(|wait| !["", "adaptive", "busy", "event"].contains(wait))
     {

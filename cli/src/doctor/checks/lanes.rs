@@ -144,6 +144,13 @@ fn remedy(reason: &Reason) -> &'static str {
         _ if reason.text.contains("trust_rdma") => {
             "if data may cross the RDMA network unencrypted, set Tls::trust_rdma or --tls-trust-rdma on both sides"
         }
+        _ if reason.text.contains("UCRPC_BYPASS_PROXY") => {
+            "if the proxy need not see the calls, set UCRPC_BYPASS_PROXY=yes on both sides"
+        }
+        _ if reason.text.contains("UCX_IB_PKEY") => {
+            "find a key of both ports in /sys/class/infiniband/*/ports/*/pkeys, and set UCX_IB_PKEY to it without its highest bit"
+        }
+        _ if reason.text.contains("libibverbs") => "see the finding rdma-used on the host that the text is about",
         ReasonKind::NoSharedMemory => {
             "run both processes as the same user, and in one network namespace; shm:///path works between containers"
         }

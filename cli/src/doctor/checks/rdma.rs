@@ -296,14 +296,19 @@ fn used(evidence: &Evidence<'_>, device: &Device, has_rdma: bool) -> Option<Find
     let lacks_file = device.ports.iter().any(|port| port.status == PortStatus::NoDeviceFile);
     let why = if lacks_file { ", whose file in /dev/infiniband this process cannot open" } else { "" };
     let what = format!("UCX does not use {}{why}", device.name);
+    let obstacle = facts.verbs_obstacles.get(&device.name).and_then(|text| text.split_once(": "));
+    let what = obstacle.filter(|_| has_verbs).map_or_else(|| what.clone(), |(why, _)| format!("{what}: {why}"));
     if has_rdma {
         let finding = Finding::info("rdma-used", what).effect("traffic between hosts takes the other RDMA devices");
-        return Some(finding.fix("if it is meant to be used, check UCX_TLS and the other findings about it"));
+        let fix = obstacle.map_or("check UCX_TLS and the other findings about it", |(_, fix)| fix);
+        return Some(finding.fix(format!("if it is meant to be used, {fix}")));
     }
     let finding = if !has_verbs {
         Finding::error("rdma-used", format!("{what}: this build of UCX has no RDMA support (verbs)"))
             .fix("apt-get install libucx0, or set UCRPC_UCX_LIBRARY to the UCX of the device's vendor")
-    } else if let Some((name, value)) = evidence.env_of(&["UCX_TLS", "UCX_NET_DEVICES"]) {
+    } else if let Some((_, fix)) = obstacle {
+        Finding::error("rdma-used", what).fix(fix)
+    } else if let Some((name, value)) = evidence.env_of(&["UCX_TLS", "UCX_NET_DEVICES", "UCX_IB_ROCE_SUBNETS"]) {
         Finding::error("rdma-used", format!("{what}; {name}={value} may be the cause")).fix(format!("unset {name}"))
     } else {
         Finding::error("rdma-used", what)

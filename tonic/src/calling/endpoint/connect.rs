@@ -5,7 +5,7 @@ use std::hash::Hash;
 use bytes::Bytes;
 use http::{Uri, uri::InvalidUri};
 use hyper::rt::{Executor, Read, Write};
-use hyper_util::rt::TokioExecutor;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::mpsc;
 use tonic::transport::{self as grpc, Error, channel::Change};
 use tower::Service;
@@ -21,13 +21,17 @@ const WRAPPED: &str = "the connector's sockets are not tokio's `TcpStream`, and 
 const BALANCED: &str = "tonic balances the channel: use `Channel::from` with a cluster of ucrpc";
 const TLS_WITH_CONNECTOR: &str = "`tls` cannot guard a connector: use `tls_config`";
 
+fn unmet(reason: &str) -> BoxError {
+    format!("rdma is required, but the channel has no tunnel: {reason}").into()
+}
+
 impl Endpoint {
     /// Connects with gRPC, and then asks for the tunnel. It waits up to 1 s for the server's answer to that. If there is a tunnel, it
     /// also waits for shared memory or RDMA, up to the [`connect_timeout`](Self::connect_timeout).
     ///
     /// # Errors
     ///
-    /// Only if gRPC cannot connect.
+    /// If gRPC cannot connect. With [`Self::require_rdma`], it does not use gRPC, and fails if it gets no such tunnel.
     pub async fn connect(&self) -> Result<Channel, Error> {
         self.open(None).await
     }
@@ -49,7 +53,10 @@ impl Endpoint {
         self.check_connector()?;
         match self.share(connector) {
             Ok(shared) => self.open(Some(shared)).await,
-            Err((own, reason)) => Ok(Channel::only_grpc(self.limited().connect_with_connector(own).await?, reason)),
+            Err((own, reason)) => {
+                self.allow_grpc(reason)?;
+                Ok(Channel::only_grpc(self.limited().connect_with_connector(own).await?, reason))
+            }
         }
     }
 
@@ -73,7 +80,7 @@ impl Endpoint {
         }
         match self.share(connector) {
             Ok(shared) => self.open_lazily(Some(shared)),
-            Err((own, reason)) => Channel::only_grpc(only_grpc(own), reason),
+            Err((own, reason)) => self.on_grpc(reason, || only_grpc(own)),
         }
     }
 
@@ -103,16 +110,32 @@ impl Endpoint {
         grpc
     }
 
+    /// Fails if the channel, which has no tunnel for this `reason`, must not take gRPC.
+    pub(super) fn allow_grpc(&self, reason: &str) -> Result<(), Error> {
+        if self.forbids_grpc() { Err(transport_error(tonic::ConnectError(unmet(reason)))) } else { Ok(()) }
+    }
+
+    /// Returns a channel that has no tunnel for this `reason`. Its calls take the channel from `open`, or fail if they must not.
+    pub(super) fn on_grpc(&self, reason: &'static str, open: impl FnOnce() -> grpc::Channel) -> Channel {
+        let refuse = move |_| std::future::ready(Err::<TokioIo<tokio::net::TcpStream>, _>(unmet(reason)));
+        let grpc =
+            if self.forbids_grpc() { grpc::Channel::new(tower::service_fn(refuse), self.limited()) } else { open() };
+        Channel::only_grpc(grpc, reason)
+    }
+
     fn check_connector(&self) -> Result<(), Error> {
         if self.options.tls.is_some() { Err(transport_error(TLS_WITH_CONNECTOR)) } else { Ok(()) }
     }
 
     fn into_balanced(self) -> grpc::Endpoint {
-        if self.options.tls.is_none() {
+        if self.options.tls.is_some() {
+            crate::platform::log!(error, "`tls` cannot guard a balanced channel, so its calls fail: use `tls_config`");
+        } else if self.options.require_rdma == Some(true) {
+            crate::platform::log!(error, "a channel's calls fail: {}", unmet(BALANCED));
+        } else {
             return self.limited();
         }
 
-        crate::platform::log!(error, "`tls` cannot guard a balanced channel, so its calls fail: use `tls_config`");
         // It has no host, so tonic fails each call without a connection.
         grpc::Endpoint::from_static("/")
     }
@@ -156,7 +179,10 @@ impl Channel {
         endpoint.check_connector()?;
         match endpoint.share(connector) {
             Ok(shared) => endpoint.open(Some(shared)).await,
-            Err((own, reason)) => Ok(Self::only_grpc(grpc::Channel::connect(own, endpoint.limited()).await?, reason)),
+            Err((own, reason)) => {
+                endpoint.allow_grpc(reason)?;
+                Ok(Self::only_grpc(grpc::Channel::connect(own, endpoint.limited()).await?, reason))
+            }
         }
     }
 

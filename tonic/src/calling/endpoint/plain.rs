@@ -15,11 +15,16 @@ impl Endpoint {
 
     /// There is an obstacle, so no connector gets here.
     pub(super) async fn open(&self, _: Option<Connector>) -> Result<Channel, Error> {
+        self.allow_grpc(REASON)?;
         Ok(Channel::only_grpc(self.limited().connect().await?, REASON))
     }
 
     pub(super) fn open_lazily(&self, _: Option<Connector>) -> Channel {
-        Channel::only_grpc(self.limited().connect_lazy(), REASON)
+        self.on_grpc(REASON, || self.limited().connect_lazy())
+    }
+
+    pub(super) fn forbids_grpc(&self) -> bool {
+        self.options.require_rdma == Some(true)
     }
 
     pub(super) fn refuse_tls(&self, _: &'static str) -> Option<grpc::Channel> {

@@ -13,11 +13,17 @@ use crate::calling::exchange::Exchanges;
 use crate::calling::fallback::Fallback;
 use crate::calling::paths::{Choice, Paths};
 use crate::calling::probe::Prober;
+use crate::options::Options;
 
 impl Endpoint {
     pub(super) async fn open(&self, connector: Option<Connector>) -> Result<Channel, Error> {
         if let Some(reason) = self.obstacle() {
+            self.allow_grpc(reason)?;
             return Ok(Channel::only_grpc(self.open_grpc(self.limited(), connector).await?, reason));
+        }
+        if self.options.requires_rdma() {
+            let prober = self.prober(None, connector);
+            return if prober.tunnel().await.is_some() { Ok(self.with_tunnel(prober)) } else { Err(prober.refusal()) };
         }
 
         let grpc = self.open_grpc(self.grpc.clone(), connector.clone()).await?;
@@ -28,7 +34,7 @@ impl Endpoint {
 
     pub(super) fn open_lazily(&self, connector: Option<Connector>) -> Channel {
         match self.obstacle() {
-            Some(reason) => Channel::only_grpc(self.open_grpc_lazily(self.limited(), connector), reason),
+            Some(reason) => self.on_grpc(reason, || self.open_grpc_lazily(self.limited(), connector)),
             None => self.with_tunnel(self.prober(None, connector)),
         }
     }
@@ -37,6 +43,11 @@ impl Endpoint {
     pub(super) fn refuse_tls(&self, mistake: &'static str) -> Option<grpc::Channel> {
         self.options.tls.as_ref()?;
         Some(grpc::Channel::new(self.dialler().refusing(mistake), self.limited()))
+    }
+
+    /// Returns true if a channel without the tunnel must fail. `UCRPC_REQUIRE` spares one that the program itself keeps on gRPC.
+    pub(super) fn forbids_grpc(&self) -> bool {
+        self.options.require_rdma.unwrap_or_else(|| Options::switched_off().is_some() && self.options.requires_rdma())
     }
 
     /// Why the channel must stay on gRPC.
@@ -74,7 +85,7 @@ impl Endpoint {
         let dialler = self.dialler().through(connector.clone());
         let this = self.clone();
         let fallback = Fallback::new(grpc, move || this.open_grpc_lazily(this.grpc.clone(), connector.clone()));
-        Prober::new(dialler, fallback)
+        Prober::new(dialler, (!self.options.requires_rdma()).then_some(fallback))
     }
 
     async fn open_grpc(&self, grpc: grpc::Endpoint, connector: Option<Connector>) -> Result<grpc::Channel, Error> {

@@ -56,9 +56,11 @@ pub(super) mod field {
     pub(crate) const HINTS: u16 = 23;
     /// u64.
     pub(crate) const PROCESS: u16 = 24;
+    /// u64 the client's network namespace, u8 1 if the server must have the same.
+    pub(crate) const WHEREABOUTS: u16 = 25;
 
     /// The highest field type. 4 and 12 are reserved.
-    pub(crate) const LAST: u16 = PROCESS;
+    pub(crate) const LAST: u16 = WHEREABOUTS;
 }
 
 /// Encodes `message`.

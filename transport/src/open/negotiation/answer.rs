@@ -23,7 +23,9 @@ impl Negotiation {
         if self.invite_for(cx, hello).is_some() {
             self.check_supply(cx, hello.max_message);
         }
-        let invite = self.invite_for(cx, hello);
+        let direct = self.check_for_proxy(cx, bytes);
+        // A client in another network namespace cannot reach the Unix socket either.
+        let invite = self.invite_for(cx, hello).filter(|_| direct.is_ok());
         // A client may want TCP now, and something faster later.
         let may_wait = cx.setup.policy == Policy::Auto && hello.want == Want::Auto;
         let tcp_first = may_wait && hello.supported_features & negotiate::TCP_FIRST != 0;
@@ -38,6 +40,7 @@ impl Negotiation {
             return Ok(Next::Wait);
         }
         let mut local = self.local(cx);
+        local.ucx = local.ucx.and_then(|ability| direct.map(|()| ability));
         let terms = Terms::from(hello);
         match negotiate::answer(&local, hello) {
             Answer::Reject { code, text } => self.reject(code, text),

@@ -34,7 +34,8 @@ impl Negotiation {
         {
             *reason = negotiate::to_wire(shortage);
         }
-        self.hello = self.with_opening_id(cx, hello::encode(&Message::ClientHello(hello)))?;
+        let bytes = self.with_whereabouts(&hello, hello::encode(&Message::ClientHello(hello.clone())));
+        self.hello = self.with_opening_id(cx, bytes)?;
         self.socket.outbox.extend_from_slice(&self.hello);
         self.silent_at = cx.core.config.answer_timeout.map(|after| cx.io.after(after));
         self.on_edge(cx)

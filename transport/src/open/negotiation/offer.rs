@@ -32,7 +32,7 @@ use crate::{
         hello::{self, Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo},
         negotiate::{self, Answer, Local, Policy, Verdict},
     },
-    ucx::{EndpointId, WorkerId},
+    ucx::{EndpointId, Scope, WorkerId},
 };
 
 /// A worker with its description, or why there is none.
@@ -104,11 +104,23 @@ impl Negotiation {
         self.ask_for_worker(cx)
     }
 
+    /// Confines UCX's TCP to the interface of this socket, unless the server listens on all of them.
+    fn scope(&self, cx: &Cx<'_>, lanes: Lanes) -> Scope {
+        let bound = cx.setup.address.host_port().and_then(|at| at.literal()).filter(|_| !cx.dials());
+        match self.socket.stream.addresses().1 {
+            Some(local) if lanes == Lanes::All && bound.is_none_or(|at| !at.ip().is_unspecified()) => {
+                Scope::at(local.ip())
+            }
+            _ => lanes.into(),
+        }
+    }
+
     /// Goes on if the worker has started, has failed, or has taken too long.
     pub(super) fn ask_for_worker(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         let Stage::Starting(starting) = &self.stage else { return Ok(Next::Wait) };
         let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
-        let ours = match cx.book_worker(starting.lanes.into()) {
+        let scope = self.scope(cx, starting.lanes);
+        let ours = match cx.book_worker(scope) {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
             Poll::Pending if is_late => Err(FallbackReason::still_starting()),
             Poll::Pending => {

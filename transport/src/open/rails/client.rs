@@ -81,8 +81,9 @@ enum State {
         sent: Bytes,
         silence: Silence,
     },
-    /// It has sent a Fallback, and waits for the Accept over TCP.
-    Leaving(FallbackReason),
+    /// It has sent a Fallback, and waits for the Accept over TCP. Its last endpoint stays until then: the request of a server that is
+    /// paused must still find it, or UCX would answer with one that nobody can close.
+    Leaving(FallbackReason, Option<EndpointId>),
 }
 
 /// Why an attempt has ended.
@@ -108,7 +109,8 @@ pub(in crate::open) struct Client {
     /// When it has sent the last one.
     shown_at: Instant,
     /// After this, a failed attempt is followed only by one that has worked before, because streams wait for the connection.
-    last_start: Instant,
+    /// `None` if TCP is no way out.
+    last_start: Option<Instant>,
     /// When to turn to TCP in any state.
     last_call: Option<Instant>,
 }
@@ -127,13 +129,17 @@ impl Client {
             search: None,
             attempts: 0,
             shown_at: cx.io.now,
-            last_start: cx.io.now + if stretches { left / 4 } else { left / 2 },
+            last_start: (!cx.setup.requires_rdma).then(|| cx.io.now + if stretches { left / 4 } else { left / 2 }),
             last_call: last_call(cx).or_else(|| before_channel_timeout(cx)),
         }
     }
 
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
-        if let State::Proving { prover, .. } = &self.state { Some(prover.ep) } else { None }
+        match &self.state {
+            State::Proving { prover, .. } => Some(prover.ep),
+            State::Leaving(_, ep) => *ep,
+            _ => None,
+        }
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -142,7 +148,7 @@ impl Client {
             State::Preparing(preparing) => Some(preparing.until),
             State::Proving { silence, .. } => silence.next_deadline(),
             State::Listed(..) | State::Shown(_) => None,
-            State::Leaving(_) => return None,
+            State::Leaving(..) => return None,
         };
         own.into_iter().chain(self.last_call).min()
     }
@@ -152,6 +158,10 @@ impl Client {
         let mut result = match event {
             Event::Message(message, bytes) => self.on_message(cx, out, *message, bytes)?,
             Event::Probe(probe, arrival) => self.on_probe(cx, out, probe, arrival),
+            Event::EndpointFailed(_) if let State::Leaving(_, ep) = &mut self.state => {
+                ep.take().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+                Ok(Outcome::Wait)
+            }
             Event::EndpointFailed(error) => Err(self.on_error(error)),
             Event::Poll | Event::Frame => self.poll(cx, out),
         };
@@ -175,7 +185,7 @@ impl Client {
         }
 
         match &mut self.state {
-            State::Leaving(_) => {}
+            State::Leaving(..) => {}
             _ if self.last_call.is_some_and(|at| cx.io.now >= at) => return Err(self.out_of_time(cx)),
             State::Surveying(surveying) => {
                 if let Poll::Ready((survey, ports)) = surveying.poll(cx).map_err(Setback::Final)? {
@@ -209,7 +219,8 @@ impl Client {
         }
 
         Ok(match (&self.state, message) {
-            (State::Leaving(reason), M::Other(Message::Accept(accept))) if accept.transport == Transport::Tcp => {
+            (State::Leaving(reason, ep), M::Other(Message::Accept(accept))) if accept.transport == Transport::Tcp => {
+                ep.iter().for_each(|ep| close_endpoint(cx.io, *ep));
                 Ok(Outcome::Tcp { terms: Terms::from(&accept), reason: reason.clone() })
             }
             (_, M::Other(Message::Pong(_))) => {
@@ -224,7 +235,7 @@ impl Client {
                 Err(self.on_obstacle(obstacle, |rail| rail.server, negotiate::from_wire(reason.code, &reason.text)))
             }
             // The server sent these before it learned that this side had gone on.
-            (State::Leaving(_), M::Ports(_) | M::Other(Message::Accept(_))) | (_, M::Failed { .. }) => {
+            (State::Leaving(..), M::Ports(_) | M::Other(Message::Accept(_))) | (_, M::Failed { .. }) => {
                 Ok(Outcome::Wait)
             }
             (State::Listed(..), M::Ports(_)) | (State::Shown(_), M::Other(Message::Accept(_)))
@@ -245,7 +256,8 @@ impl Client {
 
     fn try_next(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
         let Some((survey, search)) = &mut self.search else { unreachable!("attempts follow the exchange of ports") };
-        if self.attempts >= MAX_ATTEMPTS || !search.advance(&history(), cx.io.now, cx.io.now >= self.last_start) {
+        let is_late = self.last_start.is_some_and(|at| cx.io.now >= at);
+        if self.attempts >= MAX_ATTEMPTS || !search.advance(&history(), cx.io.now, is_late) {
             return Err(Setback::Final(search.reason(&history(), cx.io.now)));
         }
 
@@ -362,7 +374,9 @@ impl Client {
 
     /// Ends the attempt, and begins another if there is time.
     fn on_setback(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>, setback: Setback) -> Result<Outcome, Setback> {
-        self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+        if !matches!(setback, Setback::Final(_)) {
+            self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+        }
         let worker = cx.setup.engine.take();
 
         match (setback, &mut self.search) {
@@ -408,6 +422,6 @@ impl Client {
 
         let (code, text) = negotiate::to_wire(&reason);
         out.extend(hello::encode(&Message::Fallback(Fallback { code, text })));
-        self.state = State::Leaving(reason);
+        self.state = State::Leaving(reason, self.endpoint());
     }
 }

@@ -46,6 +46,40 @@ pub(super) fn is_sound(address: &[u8]) -> bool {
     fields() == Some(true) && rest.is_empty()
 }
 
+/// The partition key of a port whose address names none.
+const DEFAULT_KEY: u16 = 0xffff;
+/// The bit of a partition key that makes a port a full member.
+const FULL_MEMBER: u16 = 0x8000;
+
+pub(super) fn is_infiniband(address: &[u8]) -> bool {
+    membership(address).is_some()
+}
+
+/// The partition key and the subnet of an InfiniBand port. The subnet is empty for the default prefix.
+fn membership(address: &[u8]) -> Option<(u16, &[u8])> {
+    let flags = *address.first().filter(|flags| **flags & ETHERNET == 0 && is_sound(address))?;
+    let len_if = |flag, len| if flags & flag != 0 { len } else { 0 };
+    let subnet = address.get(3 + len_if(GUID, 8)..)?.get(..len_if(SUBNET16, 2) + len_if(SUBNET64, 8))?;
+    Some((if flags & PARTITION != 0 { u16::from_le_bytes(*address.last_chunk()?) } else { DEFAULT_KEY }, subnet))
+}
+
+/// Why UCX's `uct_ib_iface_dev_addr_is_reachable` refuses two InfiniBand ports, in words that are true on both sides.
+pub(super) fn separation(one: &[u8], other: &[u8]) -> Option<String> {
+    let ((key, subnet), (other_key, other_subnet)) = (membership(one)?, membership(other)?);
+    let why = if (key ^ other_key) & !FULL_MEMBER != 0 {
+        "differ"
+    } else if (key | other_key) & FULL_MEMBER == 0 {
+        "make both only limited members"
+    } else {
+        return (subnet != other_subnet).then(|| "the InfiniBand ports have different subnet prefixes".into());
+    };
+    let (low, high) = (key.min(other_key), key.max(other_key));
+    Some(format!(
+        "the ports' partition keys {low:#06x} and {high:#06x} {why}: set UCX_IB_PKEY on both sides to a partition that they share, \
+         and of which one is a full member"
+    ))
+}
+
 /// Returns true if the port is neither RoCE nor has a LID. That is how UCX describes EFA.
 pub(super) fn lacks_lid(address: &[u8]) -> bool {
     matches!(address, [flags, 0, 0, ..] if flags & ETHERNET == 0)
@@ -87,6 +121,17 @@ mod tests {
             assert!(!is_sound(&good[..good.len() - 1]), "cut: {good:02x?}");
             assert!(!is_sound(&[&good[..], &[0]].concat()), "longer: {good:02x?}");
         }
+    }
+
+    #[test]
+    fn ports_are_apart_for_the_reasons_that_ucx_has() {
+        let port = |key: u16| [&[PARTITION, 7, 0][..], &key.to_le_bytes()].concat();
+        let why = |one: &[u8], other: &[u8]| separation(one, other).unwrap_or_default();
+        assert!(why(&port(0x8013), &port(0x8012)).contains("0x8012 and 0x8013 differ"));
+        assert!(why(&[0, 7, 0], &port(0x8012)).contains("0x8012 and 0xffff differ"));
+        assert!(why(&port(0x12), &port(0x12)).contains("limited members"));
+        assert!(why(&[0, 7, 0], &[SUBNET16, 7, 0, 1, 0]).contains("subnet prefixes"));
+        assert_eq!(why(&port(0x12), &port(0x8012)) + &why(&roce(2, "fe80::1", &[], 0), &port(1)), "");
     }
 
     #[test]

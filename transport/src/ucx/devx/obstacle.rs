@@ -42,7 +42,7 @@ impl Obstacle {
         match self {
             Self::NoTransport => "unset UCX_TLS, or install a UCX that was built with mlx5",
             Self::Refused => {
-                "update the firmware, the kernel and rdma-core; UCX_LOG_LEVEL=debug says which part is missing"
+                "install a UCX with DEVX, and update the firmware, the kernel and rdma-core; UCX_LOG_LEVEL=debug says which part is missing"
             }
             Self::SwitchedOff => "unset UCX_IB_MLX5_DEVX",
             Self::OtherLanes => "use auto://, or set UCX_TLS=rc on both sides",

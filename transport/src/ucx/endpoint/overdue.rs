@@ -12,7 +12,7 @@ use std::{
 use super::Slot;
 use crate::ucx::worker::Worker;
 
-/// How many milliseconds a closed endpoint waits for its peer. UCX gives a peer as long to acknowledge a datagram. Only tests change it.
+/// How many milliseconds a closed endpoint waits for its peer. Only tests change it.
 pub(crate) static CLOSE_TIMEOUT_MS: AtomicU64 = AtomicU64::new(30_000);
 
 pub(crate) fn close_timeout() -> Duration {

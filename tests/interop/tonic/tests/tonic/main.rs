@@ -6,6 +6,7 @@
 mod bed;
 mod checks;
 mod conversations;
+mod demand;
 mod mixing;
 mod parity;
 mod puppet;
@@ -31,6 +32,7 @@ const CARD: Backend = ("card", &[("CARRIER", "ucx (rc_verbs/sim0"), ("UCRPC_TRAN
 /// TCP after the handshake of `auto://`, as between two hosts without RDMA. It needs a server in another process.
 const REMOTE: Backend = ("remote", &[("CARRIER", "tcp")]);
 const OFF: Backend = ("off", &[("UCRPC_TUNNEL", "off")]);
+const DEMAND: Backend = ("demand", &[("CARRIER", "shared memory"), ("UCRPC_REQUIRE", "rdma")]);
 const ALL: &[Backend] = &[SHM, TCP, CARD];
 const APART: &[Backend] = &[SHM, TCP, CARD, REMOTE];
 
@@ -104,6 +106,8 @@ const CASES: &[Case] = &[
     case!(mixing::a_router_of_axum_serves_http1_too, &[SHM]),
     case!(mixing::the_first_call_after_a_restart_has_the_fastest_transport, &[SHM, TCP]),
     case!(mixing::a_cluster_calls_servers_of_ucrpc, &[SHM]),
+    case!(demand::calls_fail_with_the_reason_until_a_server_has_a_fast_tunnel, &[DEMAND]),
+    case!(demand::only_the_setting_fails_a_channel_that_can_have_no_tunnel, &[DEMAND]),
     case!(checks::the_tls_of_tonic_allows_no_tunnel, &[SHM]),
     case!(checks::our_tls_guards_both_paths, ALL),
     case!(checks::nothing_goes_without_the_tls_that_was_set, &[SHM]),

@@ -1,0 +1,42 @@
+//! Keeps `auto://` on its socket if that passes through a local proxy, such as a mesh's sidecar or `ssh -L`.
+//!
+//! One side then sees a loopback address, although the other runs in another network namespace. The client says where it runs, and the
+//! server decides for both.
+
+use super::Negotiation;
+use crate::{
+    FallbackReason,
+    open::setup::Cx,
+    proto::{
+        hello::{ClientHello, Want, Whereabouts},
+        negotiate::Policy,
+    },
+    ucx::network_namespace,
+};
+
+const REASON: &str =
+    "rdma would bypass the proxy on a loopback address: to allow that, set UCRPC_BYPASS_PROXY=yes on both sides";
+
+impl Negotiation {
+    fn whereabouts(&self) -> Option<Whereabouts> {
+        let is_loopback = self.socket.stream.addresses().0?.ip().to_canonical().is_loopback();
+        let may_bypass = || std::env::var_os("UCRPC_BYPASS_PROXY").is_some_and(|value| value == "yes");
+        Some(Whereabouts { namespace: network_namespace()?, expects_neighbour: is_loopback && !may_bypass() })
+    }
+
+    /// Adds this side's whereabouts to the `bytes` of a hello that offers UCX.
+    pub(super) fn with_whereabouts(&self, hello: &ClientHello, bytes: Vec<u8>) -> Vec<u8> {
+        let is_needed = hello.want == Want::Auto && hello.offer.is_some();
+        match is_needed.then(|| self.whereabouts()).flatten() {
+            Some(ours) => ours.append_to(bytes),
+            None => bytes,
+        }
+    }
+
+    /// Fails if the client that has sent the `hello` must stay on this socket.
+    pub(super) fn check_for_proxy(&self, cx: &Cx<'_>, hello: &[u8]) -> Result<(), FallbackReason> {
+        let theirs = Whereabouts::of(hello).filter(|_| cx.setup.policy == Policy::Auto);
+        let has_proxy = theirs.is_some_and(|theirs| self.whereabouts().is_some_and(|ours| ours.has_proxy_to(theirs)));
+        if has_proxy { Err(FallbackReason::Disabled(REASON.into())) } else { Ok(()) }
+    }
+}
