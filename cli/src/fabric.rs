@@ -186,7 +186,7 @@ async fn take_role(args: &Args) -> Done {
     publish(args, &report)
 }
 
-fn key() -> Result<ClusterKey, Failure> {
+pub(crate) fn key() -> Result<ClusterKey, Failure> {
     let key = cluster_key().map_err(|reason| Failure::new(Exit::Failed, reason.to_string()))?;
     key.ok_or_else(|| {
         Failure::new(Exit::Failed, "this host has no cluster key").hint(

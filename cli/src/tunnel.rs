@@ -12,12 +12,15 @@ use std::{
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ucrpc::Address;
-use ucrpc_net::{Keepalive, TcpListener, TcpStream, ToSocketAddrs};
+use ucrpc_net::{
+    __private::{bind_with_key, connect_with_key},
+    Keepalive, TcpListener, TcpStream, ToSocketAddrs,
+};
 
 use crate::{
     Done,
     exit::{Exit, Failure},
-    measurement,
+    fabric, measurement,
     out::{self, Progress},
 };
 
@@ -28,6 +31,8 @@ On the client's machine, which then connects to 127.0.0.1:6379:
   ucrpc tunnel --listen tcp://127.0.0.1:6379 --to auto://node7:7000
 
 Between auto:// addresses, the bytes go over RDMA if both machines have it, else over TCP.
+A tunnel that listens on auto:// admits only clients with its cluster key, which is in
+~/.config/ucrpc/key or in the file that UCRPC_KEY_FILE names. The bytes are not encrypted.
 Programs that use the crate ucrpc-net need a tunnel on the other side only.
 If one side does not answer for 3 s, the tunnel resets the connection of the other.";
 
@@ -37,12 +42,21 @@ const PIECE: usize = 64 << 10;
 /// Arguments of `tunnel`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Where to accept connections: tcp:// for any program, auto:// for another tunnel
-    #[arg(long, value_name = "ADDR", value_parser = measurement::address)]
+    /// Where to accept connections: tcp:// for any program, auto:// for another tunnel with the same cluster key
+    #[arg(long, value_name = "ADDR", value_parser = address)]
     listen: Address,
     /// Where to connect them to: tcp:// for any program, auto:// for another tunnel
-    #[arg(long, value_name = "ADDR", value_parser = measurement::address)]
+    #[arg(long, value_name = "ADDR", value_parser = address)]
     to: Address,
+}
+
+/// Neither scheme is a safe guess: `tcp://` admits everybody, and `auto://` sends a greeting that other programs take for data.
+fn address(text: &str) -> Result<Address, String> {
+    let address = measurement::address(text)?;
+    if matches!(address, Address::Auto(_)) && !text.has_scheme() {
+        return Err(format!("write tcp://{text} for any program, or auto://{text} for another tunnel"));
+    }
+    Ok(address)
 }
 
 /// What has passed through the tunnel.
@@ -60,6 +74,10 @@ struct Traffic {
 pub(crate) fn run(args: &Args) -> Done {
     for address in [&args.listen, &args.to] {
         address.to_addresses().map_err(|error| Failure::usage(error.to_string()))?;
+    }
+    let trusts_a_network = std::env::var_os("UCRPC_TRUST").is_some_and(|networks| !networks.is_empty());
+    if !matches!(args.listen, Address::Tcp(_)) && !trusts_a_network {
+        fabric::key()?;
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -86,6 +104,7 @@ pub(crate) fn run(args: &Args) -> Done {
 enum Entrance {
     /// For any program, which may also wait for the server to speak first.
     Plain(tokio::net::TcpListener),
+    /// For holders of the cluster key. The service behind the tunnel may trust its clients because they come from its own host.
     Tunnels(TcpListener),
 }
 
@@ -96,7 +115,7 @@ impl Entrance {
             let bound = listener.local_addr()?;
             return Ok((Self::Plain(listener), bound));
         }
-        let listener = TcpListener::bind(address).await?;
+        let listener = bind_with_key(address).await?;
         let bound = listener.local_addr()?;
         Ok((Self::Tunnels(listener), bound))
     }
@@ -123,7 +142,9 @@ impl Entrance {
 
 /// Connects a connection to the other end, and carries bytes until both directions have ended.
 async fn carry(mut here: TcpStream, to: &Address, traffic: &Traffic) {
-    let mut there = match TcpStream::connect(to).await {
+    let is_plain = matches!(to, Address::Tcp(_));
+    let connected = if is_plain { TcpStream::connect(to).await } else { connect_with_key(to).await };
+    let mut there = match connected {
         Ok(there) => there,
         Err(error) => {
             crate::out::note(format_args!("ucrpc: cannot connect to {to}: {error}"));
@@ -136,7 +157,7 @@ async fn carry(mut here: TcpStream, to: &Address, traffic: &Traffic) {
         let _ = stream.set_keepalive(Some(Keepalive::default()));
     }
     // The side that leads to another tunnel is the one that was negotiated.
-    traffic.note(if matches!(to, Address::Tcp(_)) { &here } else { &there });
+    traffic.note(if is_plain { &here } else { &there });
     let result = {
         let ((mut from_here, mut to_here), (mut from_there, mut to_there)) = (here.split(), there.split());
         tokio::try_join!(

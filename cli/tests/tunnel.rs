@@ -17,10 +17,31 @@ use util::{finish, ucrpc};
 
 const SOON: Wait = Wait::up_to(Duration::from_secs(30)).every(Duration::from_millis(50));
 
+/// A file with a cluster key that consists of one digit.
+fn key(digit: &str) -> tempfile::NamedTempFile {
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    file.write_all(digit.repeat(64).as_bytes()).expect("room");
+    file
+}
+
+/// A tunnel, and the file of its key.
+type Tunnel = (Process, tempfile::NamedTempFile);
+
 /// Starts a tunnel and returns it with the port that it listens on.
-fn tunnel(listen: &str, to: &str) -> (Process, u16) {
-    let mut child =
-        ucrpc(&["tunnel", "--listen", listen, "--to", to]).stdout(Stdio::piped()).spawn().expect("it starts");
+fn tunnel(listen: &str, to: &str) -> (Tunnel, u16) {
+    let key = key("1");
+    let (process, port) = started(command(listen, to).env("UCRPC_KEY_FILE", key.path()));
+    ((process, key), port)
+}
+
+fn command(listen: &str, to: &str) -> Command {
+    let mut command = ucrpc(&["tunnel", "--listen", listen, "--to", to]);
+    command.env_remove("UCRPC_KEY_FILE").env_remove("UCRPC_TRUST").stdout(Stdio::piped());
+    command
+}
+
+fn started(command: &mut Command) -> (Process, u16) {
+    let mut child = command.spawn().expect("it starts");
     let mut line = String::new();
     BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it says where it listens");
     let port = line.split(" -> ").next().and_then(|bound| bound.rsplit(':').next()?.parse().ok());
@@ -28,7 +49,7 @@ fn tunnel(listen: &str, to: &str) -> (Process, u16) {
 }
 
 /// Two tunnels, one behind the other, that lead to `port`. They speak `scheme` with each other.
-fn tunnels(scheme: &str, port: u16) -> (Process, Process, u16) {
+fn tunnels(scheme: &str, port: u16) -> (Tunnel, Tunnel, u16) {
     let (far, middle) = tunnel(&format!("{scheme}://127.0.0.1:0"), &format!("tcp://127.0.0.1:{port}"));
     let (near, port) = tunnel("tcp://127.0.0.1:0", &format!("{scheme}://127.0.0.1:{middle}"));
     (far, near, port)
@@ -104,6 +125,72 @@ fn programs_notice_the_death_of_a_tunnel() {
     assert_eq!(end.kind(), ErrorKind::ConnectionReset);
     assert_eq!(peer.read(&mut [0]).unwrap_or(0), 0);
     assert!(started.elapsed() < Duration::from_secs(30));
+}
+
+/// Sends a request into a tunnel. Returns true if it reaches the server, and false if the client's connection ends.
+fn reaches(port: u16, server: &TcpListener) -> bool {
+    let mut client = connect(port);
+    client.write_all(b"PING\r\n").unwrap();
+    client.set_nonblocking(true).unwrap();
+    server.set_nonblocking(true).unwrap();
+    let accepted = SOON.blocking("the tunnel decides", || match (client.read(&mut [0]), server.accept()) {
+        (_, Ok((stream, _))) => Ok(Some(stream)),
+        (Err(error), _) if error.kind() == ErrorKind::WouldBlock => Err(error),
+        _ => Ok(None),
+    });
+    accepted.is_some_and(|mut stream| {
+        let mut request = [0; 6];
+        stream.set_nonblocking(false).and_then(|()| stream.read_exact(&mut request)).unwrap();
+        assert_eq!(&request, b"PING\r\n");
+        true
+    })
+}
+
+#[test]
+fn only_holders_of_the_cluster_key_pass_an_entrance_for_tunnels() {
+    let (server, ours, other) = (TcpListener::bind("127.0.0.1:0").unwrap(), key("1"), key("2"));
+    let (service, no_key) = (format!("tcp://{}", server.local_addr().unwrap()), tempfile::tempdir().unwrap());
+    for scheme in ["auto", "ucx"] {
+        let (_far, middle) = tunnel(&format!("{scheme}://127.0.0.1:0"), &service);
+        let near = || command("tcp://127.0.0.1:0", &format!("{scheme}://127.0.0.1:{middle}"));
+        assert!(!reaches(middle, &server), "{scheme}: a plain client");
+
+        let (mut wrong, mut lacking) = (near(), near());
+        for near in [wrong.env("UCRPC_KEY_FILE", other.path()), lacking.env("XDG_CONFIG_HOME", no_key.path())] {
+            let (mut near, port) = started(near.stderr(Stdio::piped()));
+            assert!(!reaches(port, &server), "{scheme}");
+            let mut lines = BufReader::new(near.stderr.take().unwrap()).lines().map(Result::unwrap);
+            let line = lines.find(|line| line.contains("cannot connect")).unwrap();
+            assert!(line.contains("only clients with its cluster key: copy"), "{line}");
+        }
+        for transport in ["", "tcp"] {
+            let (_near, port) = started(near().env("UCRPC_KEY_FILE", ours.path()).env("UCRPC_TRANSPORT", transport));
+            assert!(reaches(port, &server), "{scheme} {transport}");
+        }
+    }
+
+    for (network, is_admitted) in [("127.0.0.0/8", true), ("10.0.0.0/8", false)] {
+        let mut far = command("auto://127.0.0.1:0", &service);
+        let (_far, middle) = started(far.env("XDG_CONFIG_HOME", no_key.path()).env("UCRPC_TRUST", network));
+        let (_near, port) = tunnel("tcp://127.0.0.1:0", &format!("auto://127.0.0.1:{middle}"));
+        assert_eq!(reaches(port, &server), is_admitted, "{network}");
+    }
+}
+
+#[test]
+fn an_address_needs_a_scheme_and_an_entrance_for_tunnels_a_key() {
+    let no_key = tempfile::tempdir().unwrap();
+    for (listen, to, why) in [
+        ("127.0.0.1:0", "tcp://127.0.0.1:1", "write tcp://127.0.0.1:0 for any program"),
+        ("tcp://127.0.0.1:0", "127.0.0.1:1", "or auto://127.0.0.1:1 for another tunnel"),
+        ("auto://127.0.0.1:0", "tcp://127.0.0.1:1", "this host has no cluster key"),
+    ] {
+        let mut command = command(listen, to);
+        // A host with RDMA would make a key.
+        command.env("XDG_CONFIG_HOME", no_key.path()).env("UCRPC_UCX_LIBRARY", "none").stderr(Stdio::piped());
+        let output = finish(command.spawn().unwrap());
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
+    }
 }
 
 #[test]

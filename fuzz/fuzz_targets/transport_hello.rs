@@ -57,8 +57,8 @@ fuzz_target!(|bytes: &[u8]| {
                 Message::Fallback(fallback) => {
                     drop(negotiate::mirror(&negotiate::from_wire(fallback.code, &fallback.text)));
                 }
-                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::ShmInvite(_) | Message::Proof(_) => {
-                }
+                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::ShmInvite(_) => {}
+                Message::Proof(_) | Message::KeyDemand(_) | Message::KeyProof(_) => {}
             }
         }
     }

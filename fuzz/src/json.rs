@@ -18,28 +18,28 @@ pub static ALL: LazyLock<MessageDescriptor> = LazyLock::new(|| {
 /// Returns true if the bytes are JSON for [`ALL`].
 pub fn check(bytes: &[u8]) -> bool {
     let mut is_json = false;
-    for dialect in [Dialect::Brpc, Dialect::Protobuf, Dialect::Tool] {
+    for dialect in [Dialect::Brpc, Dialect::Lenient, Dialect::Protobuf, Dialect::Tool] {
         let to_json = |message: &[u8]| write(message, &ALL, &[], (dialect, Layout::Line));
         if let Ok(json) = to_json(bytes) {
             assert!(ucrpc_json::values(std::str::from_utf8(&json).unwrap()).map(Result::unwrap).count() == 1);
         }
-        let parsed = match read(bytes, &ALL, &[], dialect) {
-            Ok(parsed) => parsed,
+        let message = match read(bytes, &ALL, &[], dialect) {
+            Ok(message) => message,
             Err(error) => {
                 assert!(error.to_string().len() < 8000 && !error.to_string().contains(char::is_control), "{error}");
                 continue;
             }
         };
         is_json |= dialect == Dialect::Protobuf;
-        // prost has a limit of its own.
-        if let Err(error) = DynamicMessage::decode(ALL.clone(), &*parsed.message) {
-            assert!(error.to_string().contains("recursion limit"), "{error}");
+        // The tool may exceed prost's limit.
+        if let Err(error) = DynamicMessage::decode(ALL.clone(), &*message) {
+            assert!(dialect == Dialect::Tool && error.to_string().contains("recursion limit"), "{error}");
         }
         // Some field masks can be read, but not written.
-        let Ok(json) = to_json(&parsed.message) else { continue };
+        let Ok(json) = to_json(&message) else { continue };
         // The output may be deeper than the input, because it has brpc's maps as lists.
         match read(&json, &ALL, &[], dialect) {
-            Ok(again) => assert_eq!(to_json(&again.message).unwrap(), json),
+            Ok(again) => assert_eq!(to_json(&again).unwrap(), json),
             Err(error) => assert!(dialect == Dialect::Tool || error.to_string().ends_with(" deep"), "{error}"),
         }
     }

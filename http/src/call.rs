@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use ucrpc_rpc::{Status, call::ResponseParts, server::Calls};
 use ucrpc_transport::Dispatcher;
 
-/// Messages up to this length do not count towards the server's limits while they travel. The number of streams limits them.
+/// Messages and headers up to this length do not count towards the server's limits while they travel. The number of streams limits them.
 const SHORT: usize = 4 << 10;
 
 /// The service and the method in `/package.Service/Method`.

@@ -43,7 +43,7 @@ impl Default for Http {
             latest: Arc::default(),
             alive: Arc::default(),
             max_connections: 1024,
-            has_pages: true,
+            has_pages: false,
             channels: Arc::default(),
             #[cfg(feature = "grpc")]
             has_grpc: false,
@@ -58,7 +58,7 @@ impl Default for Http {
 }
 
 impl Http {
-    /// Health, metrics and pages.
+    /// Health checks and metrics.
     pub fn new() -> Self {
         Self::default()
     }
@@ -78,7 +78,7 @@ impl Http {
         self
     }
 
-    /// Shows the servers of a channel on the page `/servers`, under this name. The channel stays open as long as the server.
+    /// Shows the servers of a channel in the metrics and on [the page](Self::pages) `/servers`, under this name. The channel stays open as long as the server.
     #[must_use]
     pub fn channel(mut self, name: impl Into<String>, channel: &ucrpc_rpc::Channel) -> Self {
         Arc::make_mut(&mut self.channels).push((name.into(), channel.clone()));
@@ -110,8 +110,10 @@ impl Http {
         self
     }
 
-    /// Serves the pages to near clients. Default: yes. Set it to `false` if a reverse proxy on the same host, or the
-    /// sidecar of a service mesh, makes the port public, because its clients look near.
+    /// Serves the status pages to clients on this host, without credentials. They name the server's clients and the servers of its
+    /// channels. Default: no.
+    ///
+    /// All clients of a reverse proxy on this host look local unless it adds `X-Forwarded-For`, and so may those of a service mesh.
     #[must_use]
     pub fn pages(mut self, pages: bool) -> Self {
         self.has_pages = pages;
@@ -129,7 +131,8 @@ impl Http {
     /// - **Metadata.** It omits `content-type`, `user-agent` and most of `grpc-*`. In keys, gRPC allows letters, digits,
     ///   `-`, `_` and `.`. A key such as `a+b` is sent with a warning in the log, but is left out for `grpcio` and other clients
     ///   on gRPC's C core, which would fail the call.
-    /// - **Errors.** The text of a status is truncated to 4 KiB. `cx.response.metadata` is not sent if the handler fails.
+    /// - **Errors.** The text of a status is truncated to 4 KiB, or further if all trailers would exceed the 8 KiB that clients accept.
+    ///   `cx.response.metadata` is not sent if the handler fails.
     /// - **Health checks.** `grpc.health.v1.Health` reports what `Server::set_ready` has set, and needs no credentials. Only its
     ///   method `List` has to pass the authenticator.
     /// - **Shutdown.** The server sends GOAWAY, and running calls get the grace period. For 5 s it also accepts calls that were
@@ -145,7 +148,8 @@ impl Http {
     /// | what | limit |
     /// |---|---|
     /// | A protobuf message | It may be as large as the server's `max_message`, 64 MiB by default. Most gRPC clients accept only 4 MiB unless you configure them. |
-    /// | Partial requests, request data that handlers have not read, and unread responses | They count against the server's `max_running_bytes`, except for 4 KiB of each call and the last frames of each connection. A call that exceeds it fails with `ELIMIT`. A partial request that holds memory must grow by 16 KiB every 30 s. |
+    /// | Headers, partial requests, request data that handlers have not read, and unread responses | They count against the server's `max_running_bytes`, except for 4 KiB of each of these in a call, and the last frames of each connection. A header counts with about 200 bytes more than its text. A call that exceeds the limit fails with `ELIMIT`. |
+    /// | A request that is incomplete | It must grow by 16 KiB every 30 s. A stream of requests may be quiet for any time, except within a message of more than 4 KiB. |
     /// | Headers | They may have 16 KiB. Longer ones fail their call with "resource exhausted", and from 256 KiB on with HTTP 431. Beyond 1 MiB they end the connection, and the log says so. |
     /// | Cancelled calls | There may be any number. The server reads 16 KiB of small frames at a time, and stops reading from a client that does not read. |
     /// | An idle HTTP/2 connection | It gets GOAWAY after 5 minutes. Clients may ping as often as they like. |
@@ -202,10 +206,12 @@ impl Http {
     ///
     /// # Encodings
     ///
-    /// The request's content type selects the encoding of both bodies. `application/proto` and `application/x-protobuf` mean
-    /// binary protobuf, and `application/proto-json` means protobuf's canonical JSON. `application/protobuf` means binary
-    /// protobuf, unless the body is valid JSON for the method. An empty body of that type counts as JSON unless `Accept` is
-    /// `application/protobuf`, so prefer the other types. Any further type means JSON as in brpc.
+    /// The request's content type selects the encoding of both bodies. `application/proto`, `application/protobuf` and
+    /// `application/x-protobuf` mean binary protobuf, and `application/proto-json` means protobuf's canonical JSON. Any further type
+    /// means JSON as in brpc.
+    ///
+    /// A request gets 400 if it has an unknown field, a key twice, or a query in its URL, because the method would run with other
+    /// arguments than the caller has written. [`Self::lenient_json`] changes that.
     ///
     /// | type | JSON |
     /// |---|---|
@@ -216,33 +222,31 @@ impl Http {
     /// | well-known types | `Timestamp` and the others have their canonical form, unlike in brpc. An invalid time, such as one whose nanoseconds are out of range, is written in normalised form. |
     /// | `Any` | Its type must be in the schema of one of the server's services. |
     ///
-    /// # Warnings
-    ///
-    /// Some faults do not fail a call. A successful response then names one in the header `Warning`. The server logs its first
-    /// such call as a warning, and later ones at the level `debug`.
-    ///
-    /// | fault | result |
-    /// |---|---|
-    /// | A key is given twice. | The last value counts. `ucrpc call` refuses it. |
-    /// | The URL has a query, such as `?count=1`. | It is ignored. |
-    /// | An enum inside an `Any` or an extension has an unknown value name. | brpc's JSON drops the value. Canonical JSON refuses it. |
-    /// | A message in an `Any` or an extension lacks a `required` field. | The field stays unset. |
-    /// | An integer has a fraction that is too small for a `double`. | It is rounded. |
-    ///
     /// # Limits
     ///
     /// JSON shares the limits of gRPC, and also has these:
     ///
     /// | what | limit |
     /// |---|---|
-    /// | A request in JSON | It may be as large as `Http::max_json`, 1 MiB by default, and nested 60 levels deep. |
+    /// | A request in JSON | It may be as large as `Http::max_json`, 1 MiB by default, and nested 60 levels deep. It may also nest only 100 messages, so a `Struct` can have 33 levels. |
     /// | Its response | The message may be 16 times as large as `max_json`. It counts against `max_running_bytes` until it is converted, and its JSON counts until the client has read it. |
     /// | Conversions | Messages above 32 KiB are converted one at a time on a thread of their own, so health checks do not wait. |
+    /// | Headers | They may have 16 KiB and 512 entries. More get 431. |
     /// | Slow clients | A request's headers may take 10 s from their first byte. A client may take 10 s to receive 64 KiB. |
     /// | A client that closes its sending half, as `nc` does | It looks like one that has gone, so its handler is dropped once it has run for 1 s. |
     #[must_use]
     pub fn json(mut self, json: bool) -> Self {
         self.json.is_on = json;
+        self
+    }
+
+    /// Ignores what brpc ignores: a query in the URL, unknown fields, and all but the last value of a repeated key. Canonical JSON
+    /// still refuses the last two. Default: no.
+    ///
+    /// A call with a misspelt field then runs as if the caller had left that field out.
+    #[must_use]
+    pub fn lenient_json(mut self, lenient: bool) -> Self {
+        self.json.is_lenient = lenient;
         self
     }
 

@@ -29,6 +29,9 @@ use crate::{
 /// How long a client may take to send the headers of a request, from their first byte.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The most headers of a request. HTTP/2 counts 32 bytes for each, and so allows no more either.
+const HEADER_COUNT: usize = HEADERS / 32;
+
 /// What the requests of a connection tell the loop that ends it.
 struct Session<'a> {
     visit: &'a Visit,
@@ -66,7 +69,7 @@ pub(crate) async fn serve(connection: Connection, visit: &Visit, all: &Arc<Conne
     let (dispatcher, (place, evicted)) = (connection.dispatcher(), all.enter(connection.sender(), most));
     let session = Session { visit, place, has_asked: false.into(), has_called: false.into(), is_leaving: false.into() };
     let (io, mut builder) = (Io::new(connection), http1::Builder::new());
-    builder.timer(io.timers()).header_read_timeout(PATIENCE).max_buf_size(HEADERS);
+    builder.timer(io.timers()).header_read_timeout(PATIENCE).max_buf_size(HEADERS).max_headers(HEADER_COUNT);
     let input = io.input();
     let mut serving = pin!(builder.serve_connection(io, service_fn(|request| session.answer(request))));
     let (mut stopping, mut evicted) = (Some(visit.server.stopping()), Some(evicted));

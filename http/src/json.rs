@@ -4,13 +4,7 @@
 
 mod convert;
 
-use std::{
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -36,20 +30,22 @@ use crate::{
 /// A response may have this many times the bytes of a request.
 const RESPONSE_FACTOR: usize = 16;
 
+/// Ends the error for a fault that brpc ignores.
+const LENIENT: &str = " (a server with Http::lenient_json(true) ignores that)";
+
 /// The settings for calls with JSON.
 #[derive(Clone)]
 pub(crate) struct Json {
     pub(crate) is_on: bool,
+    pub(crate) is_lenient: bool,
     pub(crate) max: usize,
     pub(crate) origins: Vec<String>,
     schemas: Arc<Schemas>,
-    /// Only the first tolerated fault is logged as a warning, because callers choose how many there are.
-    has_warned: Arc<AtomicBool>,
 }
 
 impl Default for Json {
     fn default() -> Self {
-        Self { is_on: false, max: 1 << 20, origins: Vec::new(), schemas: Arc::default(), has_warned: Arc::default() }
+        Self { is_on: false, is_lenient: false, max: 1 << 20, origins: Vec::new(), schemas: Arc::default() }
     }
 }
 
@@ -175,15 +171,21 @@ impl Json {
         });
         let (call, mut arriving) = (call.await?, Arriving::at(calls));
         let converter = self.converter(&call, format).map_err(|failure| failure.counted(calls))?;
-        let mut exchange = Exchange { json: self, calls, head, format, converter, warning: None };
+        let exchange = Exchange { json: self, calls, head, format, converter };
         let message = exchange.request(body, &mut arriving, deadline).await.map_err(|status| calls.refuse(status))?;
+        let is_mislabelled = matches!(format, Format::Binary(_)) && message.starts_with(b"{");
         let running = call::on(calls.dispatcher(), async move {
             // From now on the message counts with its call.
             arriving.release();
             let (Reply { result, mut context }, delivery) = call.run_to_deliver(message, CompressType::None).await?;
             Ok((result?, std::mem::take(&mut context.response), delivery))
         });
-        let (message, parts, delivery) = running.await?;
+        let (message, parts, delivery) = running.await.map_err(|status| match status.code() {
+            Code::EREQUEST if is_mislabelled => {
+                Status::new(Code::EREQUEST, format!("{}: send JSON as application/json", status.message()))
+            }
+            _ => status,
+        })?;
         Ok(delivery.end(exchange.response(message.freeze(), &parts).await)?)
     }
 
@@ -193,8 +195,10 @@ impl Json {
         }
         match format {
             Format::Binary(_) => Ok(None),
-            Format::Json(dialect) => self.schemas.converter(call, dialect).map(Some).map_err(not_implemented),
-            Format::Either => Ok(self.schemas.converter(call, Dialect::Brpc).ok()),
+            Format::Json(dialect) => {
+                let dialect = if self.is_lenient && dialect == Dialect::Brpc { Dialect::Lenient } else { dialect };
+                self.schemas.converter(call, dialect).map(Some).map_err(not_implemented)
+            }
         }
     }
 }
@@ -207,37 +211,23 @@ struct Exchange<'a> {
     format: Format,
     /// `None` if the bodies are protobuf.
     converter: Option<Converter>,
-    /// A fault of the request that does not fail it.
-    warning: Option<String>,
 }
 
 impl Exchange<'_> {
-    async fn request<B>(&mut self, body: B, arriving: &mut Arriving, deadline: Deadline) -> Result<Bytes, Status>
+    async fn request<B>(&self, body: B, arriving: &mut Arriving, deadline: Deadline) -> Result<Bytes, Status>
     where
         B: Stream<Item = Result<Bytes, Status>>,
     {
         let most = (self.calls.max_message(), "max_message");
         let limit = if matches!(self.format, Format::Json(_)) { most.min((self.json.max, "max_json")) } else { most };
         let body = self.calls.within(deadline, read(&self.head.headers, body, arriving, limit)).await?;
-        if self.head.uri.query().is_some_and(|query| !query.is_empty()) {
-            self.warning = Some("the query is ignored: fields belong in the body".to_owned());
+        if !self.json.is_lenient && self.head.uri.query().is_some_and(|query| !query.is_empty()) {
+            let text = format!("the URL has a query, but fields belong in the body{LENIENT}");
+            return Err(Status::new(Code::EREQUEST, text));
         }
-        let is_either = self.format == Format::Either;
-        self.converter
-            .take_if(|_| is_either && (body.len() > self.json.max || !may_be_json(&body, &self.head.headers)));
         let Some(converter) = &self.converter else { return Ok(body) };
-        let parsed = match converter.request(body.clone()).await {
-            Err(_) if is_either => {
-                self.converter = None;
-                return Ok(body);
-            }
-            parsed => parsed?,
-        };
-        let mislabelled =
-            is_either.then(|| "the body was read as JSON, although its type is application/protobuf".into());
-        self.warning = parsed.warning.map(|warning| warning.to_string()).or(mislabelled).or(self.warning.take());
-        check_length("request", parsed.message.len(), most)?;
-        Ok(parsed.message.into())
+        let message = converter.request(body).await?;
+        check_length("request", message.len(), most).map(|()| message)
     }
 
     async fn response(self, mut body: Bytes, parts: &ResponseParts) -> Result<Response<Bytes>, Status> {
@@ -250,35 +240,12 @@ impl Exchange<'_> {
         }
         let content_type = match self.format {
             Format::Binary(content_type) => content_type,
-            Format::Either if self.converter.is_none() => EITHER,
             Format::Json(Dialect::Protobuf) => "application/proto-json",
-            _ => "application/json",
+            Format::Json(_) => "application/json",
         };
         let mut response = response(content_type, call::counted(self.calls, body.clone(), body.len())?);
         headers::write_metadata(&parts.metadata, response.headers_mut()).map_err(Status::internal)?;
-        self.warn(response.headers_mut());
         Ok(response)
-    }
-
-    /// Tells the caller in the way of Kubernetes' API server, and the log.
-    fn warn(&self, headers: &mut HeaderMap) {
-        let (Some(fault), path) = (&self.warning, self.head.uri.path()) else { return };
-        if self.json.has_warned.swap(true, Ordering::Relaxed) {
-            ucrpc_transport::log!(debug, path, fault, "a call with JSON has a fault that is tolerated");
-        } else {
-            ucrpc_transport::log!(
-                warn,
-                path,
-                fault,
-                "a call with JSON has a fault that is tolerated; more are at debug"
-            );
-        }
-        let plain: String =
-            fault.chars().take(300).map(|c| if c.is_ascii_graphic() || c == ' ' { c } else { '?' }).collect();
-        let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");
-        if let Ok(value) = HeaderValue::try_from(format!("299 - \"{quoted}\"")) {
-            headers.append(header::WARNING, value);
-        }
     }
 }
 
@@ -297,24 +264,12 @@ fn preflight(request: &HeaderMap) -> Response<Bytes> {
     response
 }
 
-/// Released servers read this type as JSON, so a body that is JSON keeps that meaning.
-const EITHER: &str = "application/protobuf";
-
 /// How both bodies of a call are encoded.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 enum Format {
     /// It is protobuf, under this content type.
     Binary(&'static str),
     Json(Dialect),
-    /// The content type is [`EITHER`].
-    Either,
-}
-
-/// An empty body is valid in both encodings, so `Accept` decides. Blanks are valid protobuf: two of them set field 4 to 32.
-fn may_be_json(body: &[u8], headers: &HeaderMap) -> bool {
-    let wants_binary =
-        || headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(EITHER.as_bytes()));
-    if body.is_empty() { !wants_binary() } else { !body.trim_ascii().is_empty() }
 }
 
 fn format(headers: &HeaderMap) -> Result<Format, Failure> {
@@ -326,7 +281,7 @@ fn format(headers: &HeaderMap) -> Result<Format, Failure> {
     match &*kind.unwrap_or_default().trim().to_ascii_lowercase() {
         "application/proto" => Ok(Format::Binary("application/proto")),
         "application/x-protobuf" => Ok(Format::Binary("application/x-protobuf")),
-        EITHER => Ok(Format::Either),
+        "application/protobuf" => Ok(Format::Binary("application/protobuf")),
         "application/proto-json" => Ok(Format::Json(Dialect::Protobuf)),
         kind if kind.starts_with("application/grpc") => unsupported("gRPC needs HTTP/2 and messages of protobuf"),
         // `curl -d` calls its body a form.
@@ -351,6 +306,7 @@ where
     let claimed = headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
     check_length("request", claimed.unwrap_or(0), limit)?;
     let mut body = pin!(body);
+    arriving.insist();
     while let Some(piece) = arriving.wait(body.next()).await?.transpose()? {
         check_length("request", arriving.len() + piece.len(), limit)?;
         arriving.push(&piece, claimed.unwrap_or(limit.0))?;

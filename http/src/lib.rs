@@ -4,7 +4,7 @@
 //! use ucrpc_http::Http;
 //! use ucrpc_rpc::Server;
 //!
-//! let server = Server::builder().protocol(Http::new()).listen("tcp://127.0.0.1:0").start()?;
+//! let server = Server::builder().protocol(Http::new().pages(true)).listen("tcp://127.0.0.1:0").start()?;
 //! # drop(server);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
@@ -21,7 +21,7 @@
 //! | `/ucx` | the library for RDMA: its version, devices and settings | near clients |
 //! | `/vars`, `/vars/<pattern>` | the metrics for people. `*` stands for any text, and `;` separates patterns | near clients |
 //!
-//! Browsers get the pages for near clients as HTML, and `curl` gets them as text: the request's `Accept` decides.
+//! The pages for near clients need [`Http::pages`]. Browsers get them as HTML, and `curl` gets them as text: the request's `Accept` decides.
 //!
 //! A near client is on the same host: it came through a Unix socket, or from a loopback address without a proxy. `ssh -L`
 //! and `kubectl port-forward` make others near.

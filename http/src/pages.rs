@@ -1,6 +1,6 @@
 //! The pages, and who may see them.
 //!
-//! By default, status pages are only for clients on the same host. A browser on that host may run somebody else's page, so the name in
+//! The status pages are off by default, and otherwise only for clients on the same host. A browser on that host may run somebody else's page, so the name in
 //! the `Host` header must be local as well. The page about UCX never loads UCX, because loading it changes the environment of a running
 //! process.
 
@@ -45,6 +45,8 @@ const INDEX: [(&str, &str); 10] = [
 const LINKS: [&str; 6] = ["/", INDEX[0].0, INDEX[1].0, INDEX[2].0, INDEX[3].0, INDEX[4].0];
 const NOT_NEAR: &str = "/health, /readyz, /livez, /metrics and /brpc_metrics are for everybody. All other pages are only for \
                         clients on this host, without a proxy: use ssh -L or kubectl port-forward, and the name localhost.\n";
+const NO_PAGES: &str = "This server has only /health, /readyz, /livez, /metrics and /brpc_metrics. Its status pages need \
+                        Http::pages(true).\n";
 
 /// The channels that `/servers` shows, with their names.
 pub(crate) type Channels = Arc<Vec<(String, Channel)>>;
@@ -108,7 +110,10 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
         }
         _ => {}
     }
-    if !visitor.has_pages || !visitor.is_near(request.headers()) {
+    if !visitor.has_pages {
+        return page(StatusCode::FORBIDDEN, TEXT, NO_PAGES);
+    }
+    if !visitor.is_near(request.headers()) {
         return page(StatusCode::FORBIDDEN, TEXT, NOT_NEAR);
     }
     let view = if wants_html(request.headers()) { View::Html } else { View::Text };

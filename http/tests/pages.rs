@@ -26,7 +26,7 @@ use util::{Echo, ask, builder, connect, get, say, socket_address, start};
 fn the_servers_of_a_channel_are_shown_with_their_reasons() {
     let _backend = Server::builder().service(Echo::default()).listen("mem://shown").start().unwrap();
     let channel = Channel::cluster("list://mem://shown w=3 <b>,mem://missing").connect_lazy().unwrap();
-    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let server = builder().protocol(Http::new().pages(true).channel("store", &channel)).start().unwrap();
     let all =
         ucrpc_rpc::client::Call::new(channel.all().fail_limit(2), MethodName::new("demo.Echo", "Say"), "x".to_owned());
     let _: ucrpc_rpc::Response<String> = all.blocking().unwrap();
@@ -47,7 +47,7 @@ fn the_counters_of_channels_are_metrics() {
     list.send(Ok(Vec::new()));
     let channel = Channel::with_resolver(resolver).connect_lazy().unwrap();
     assert!(say(&channel, "x").is_err());
-    let http = Http::new().channel("a\"", &channel).channel("twice", &channel).channel("twice", &channel);
+    let http = Http::new().pages(true).channel("a\"", &channel).channel("twice", &channel).channel("twice", &channel);
     let metrics = get(&builder().protocol(http).start().unwrap(), "/metrics");
     for line in [
         r#"ucrpc_channel_lists_refused_total{channel="a\""} 1"#,
@@ -229,8 +229,12 @@ fn strangers_see_health_and_metrics_only() {
         }
     }
     assert!(page(&server, "/other", "Host: localhost").starts_with("HTTP/1.1 404 "));
-    let server = builder().protocol(Http::new().pages(false)).start().unwrap();
-    assert!(get(&server, "/connections").starts_with("HTTP/1.1 403 "));
+    let server = builder().protocol(Http::new()).start().unwrap();
+    for path in ["/", "/connections", "/status", "/servers", "/ucx", "/vars", "/vars/*"] {
+        let answer = get(&server, path);
+        assert!(answer.starts_with("HTTP/1.1 403 ") && answer.contains("Http::pages(true)"), "{answer}");
+    }
+    assert!(get(&server, "/metrics").starts_with("HTTP/1.1 200 "));
 }
 
 #[test]
@@ -250,7 +254,7 @@ fn long_headers_and_other_methods_are_refused() {
 #[test]
 fn limits_for_calls_do_not_affect_pages() {
     let limits = Limits::DEFAULT.max_body_size(2000);
-    let server = builder().limits(limits).protocol(Http::new()).start().unwrap();
+    let server = builder().limits(limits).protocol(Http::new().pages(true)).start().unwrap();
     let request = format!("GET /metrics HTTP/1.1\r\nConnection: close\r\nX: {}\r\n\r\n", "x".repeat(5000));
     let answer = ask(&server, &request);
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.len() > 10_000, "{answer}");
@@ -370,7 +374,8 @@ fn prometheus_scrapes_the_server() {
 fn a_blocked_dispatcher_is_not_alive() {
     let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
     let lock = Arc::new(Mutex::new(()));
-    let server = Server::builder().service(Echo(lock.clone())).listen("tcp://127.0.0.1:0").protocol(Http::new());
+    let server =
+        Server::builder().service(Echo(lock.clone())).listen("tcp://127.0.0.1:0").protocol(Http::new().pages(true));
     let server = server.on(&dispatcher).start().unwrap();
     let channel = Channel::builder(server.address()).connect_lazy().unwrap();
     let client = connect(&server);

@@ -14,8 +14,12 @@ fn the_page_about_ucx_shows_what_is_loaded_and_loads_nothing() {
     let is_loaded = || std::fs::read_to_string("/proc/self/maps").unwrap().contains("libucp");
     assert!(!is_loaded(), "the page has loaded UCX");
 
-    let server =
-        Server::builder().service(Echo::default()).listen("ucx://127.0.0.1:0").protocol(Http::new()).start().unwrap();
+    let server = Server::builder()
+        .service(Echo::default())
+        .listen("ucx://127.0.0.1:0")
+        .protocol(Http::new().pages(true))
+        .start()
+        .unwrap();
     let channel = Channel::builder(server.address()).connect_lazy().unwrap();
     assert_eq!(say(&channel, "hello").unwrap(), "hello");
     assert!(is_loaded());

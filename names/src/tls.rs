@@ -15,14 +15,15 @@ use crate::name::Name;
 pub(crate) fn settings(name: &mut Name) -> Result<Option<Tls>, ResolveError> {
     let (scheme, options) = (name.kind.scheme(), ["tls_ca", "tls_cert", "tls_key", "tls_name"]);
     if !name.has_tls {
-        if options.iter().any(|key| name.option(key).is_some()) {
-            log!(warn, "the name has options for TLS, but its requests are not encrypted: write {scheme}+https://");
+        if has_tls_option(name) {
+            let text = format!("the name has options for TLS, but no TLS: write {scheme}+https://, or remove them");
+            return Err(ResolveError::new(text));
         }
         return Ok(None);
     }
     let bad = |text| ResolveError::new(format!("{scheme}+https:// {text}"));
     let [authorities, certificate, key, expected] = options.map(|key| name.take(key));
-    if name.query.iter().any(|pair| pair.starts_with("tls_")) {
+    if has_tls_option(name) {
         return Err(bad("has only these options for TLS: tls_ca, tls_cert, tls_key and tls_name"));
     }
     let authorities =
@@ -32,6 +33,10 @@ pub(crate) fn settings(name: &mut Name) -> Result<Option<Tls>, ResolveError> {
     }
     let tls = read(&authorities, certificate.zip(key))?;
     Ok(Some(expected.into_iter().fold(tls, Tls::expect)))
+}
+
+fn has_tls_option(name: &Name) -> bool {
+    name.query.iter().any(|pair| pair.starts_with("tls_"))
 }
 
 #[cfg(feature = "tls")]
@@ -105,5 +110,23 @@ impl Transport for Secured {
 
     fn is_tls(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    #[test]
+    fn options_for_tls_without_tls_are_refused() {
+        for scheme in ["etcd", "consul", "nacos", "remotefile"] {
+            for option in ["tls_ca=ca.crt", "tls_name=a", "a=b&tls_cacert=ca.crt"] {
+                let error = crate::cluster(format!("{scheme}://me:sesame@127.0.0.1:1/a?{option}")).unwrap_err();
+                assert!(error.to_string().contains(&format!("write {scheme}+https://")), "{error}");
+            }
+        }
+        let name = "etcd://me:sesame@127.0.0.1:1/a?tls_ca=ca.crt";
+        let error = crate::register(name, "127.0.0.1:1", Duration::from_secs(10)).unwrap_err();
+        assert!(error.to_string().contains("write etcd+https://"), "{error}");
     }
 }

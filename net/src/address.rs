@@ -10,17 +10,23 @@ use ucrpc_transport::{Address, HostPort};
 /// An address for [`TcpStream::connect`](crate::TcpStream::connect) and [`TcpListener::bind`](crate::TcpListener::bind):
 /// everything that tokio's `ToSocketAddrs` takes, and strings with a scheme.
 ///
-/// | | |
-/// |---|---|
-/// | `host:port`, `auto://host:port` | RDMA if possible, else TCP |
-/// | `ucx://host:port` | RDMA or whatever else UCX has, or an error |
-/// | `tcp://host:port` | TCP; the peer may be any program |
+/// | | `connect` | `bind` |
+/// |---|---|---|
+/// | `host:port`, and all of tokio's forms | as `tcp://`, unless the variable `UCRPC_TRANSPORT` is `auto` or `ucx` | as `auto://` |
+/// | `auto://host:port` | greets a server that uses this crate, and takes RDMA if possible, else TCP | RDMA and TCP; the client may be any program |
+/// | `ucx://host:port` | RDMA or whatever else UCX has, or an error | only UCX |
+/// | `tcp://host:port` | TCP; the server may be any program | only TCP |
 pub trait ToSocketAddrs {
     /// The addresses to try, in this order.
     ///
     /// # Errors
     /// `InvalidInput` for a string that is not an address, or one without a TCP port.
     fn to_addresses(&self) -> io::Result<Vec<Address>>;
+
+    /// Returns true if the program has chosen the scheme of those addresses, as in a string with `://` or an [`Address`].
+    fn has_scheme(&self) -> bool {
+        false
+    }
 }
 
 fn by_host(host: impl ToString, port: u16) -> io::Result<Vec<Address>> {
@@ -37,17 +43,29 @@ impl ToSocketAddrs for Address {
             )),
         }
     }
+
+    fn has_scheme(&self) -> bool {
+        true
+    }
 }
 
 impl ToSocketAddrs for str {
     fn to_addresses(&self) -> io::Result<Vec<Address>> {
         self.parse::<Address>()?.to_addresses()
     }
+
+    fn has_scheme(&self) -> bool {
+        self.contains("://")
+    }
 }
 
 impl ToSocketAddrs for String {
     fn to_addresses(&self) -> io::Result<Vec<Address>> {
         self.as_str().to_addresses()
+    }
+
+    fn has_scheme(&self) -> bool {
+        self.as_str().has_scheme()
     }
 }
 
@@ -60,6 +78,10 @@ impl ToSocketAddrs for [SocketAddr] {
 impl<T: ToSocketAddrs + ?Sized> ToSocketAddrs for &T {
     fn to_addresses(&self) -> io::Result<Vec<Address>> {
         (**self).to_addresses()
+    }
+
+    fn has_scheme(&self) -> bool {
+        (**self).has_scheme()
     }
 }
 

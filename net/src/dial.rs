@@ -1,12 +1,15 @@
-//! Connects to servers. Those that do not use this crate do not answer our hello, so clients connect again without one.
+//! Connects to servers. A client sends its hello only where the program has asked for that, because any other server takes it for data.
+//! If the server does not answer the hello, the client connects again without one.
 
 use std::{
     io,
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
 
 use ucrpc_transport::{
-    __private::Mutex, Address, Connection, ConnectionConfig, Dispatcher, Error, ErrorKind, HostPort,
+    __private::{Mutex, has_rdma},
+    Address, Connection, ConnectionConfig, Dispatcher, Error, ErrorKind, HostPort, log,
 };
 
 use crate::dispatchers;
@@ -25,13 +28,33 @@ const MOST: usize = 1024;
 
 static KNOWN: Mutex<Vec<(HostPort, Instant)>> = Mutex::new(Vec::new());
 
+/// What to dial for an address that the program has given without a scheme.
+pub(crate) fn bare(address: Address) -> Address {
+    static HAS_LOOKED: AtomicBool = AtomicBool::new(false);
+    let is_chosen = std::env::var_os("UCRPC_TRANSPORT").is_some_and(|transport| !transport.is_empty());
+    match address {
+        Address::Auto(at) if !is_chosen => {
+            if !HAS_LOOKED.swap(true, Ordering::Relaxed) && has_rdma() {
+                log!(
+                    warn,
+                    server = %at,
+                    "an address without a scheme stays on TCP: for RDMA to a server that uses ucrpc-net, write auto://{at}, \
+                     or set UCRPC_TRANSPORT=auto"
+                );
+            }
+            Address::Tcp(at)
+        }
+        address => address,
+    }
+}
+
 /// Connects to a server, which may be any program if the address does not say more.
 pub(crate) async fn connect(address: &Address, config: ConnectionConfig) -> io::Result<Connection> {
     let address = address.clone().with_override()?;
-    let Address::Auto(at) = &address else { return dial(&address, config).await };
+    let Address::Auto(at) = &address else { return dial(&address, config.answer_timeout(ANSWER)).await };
     if !is_known(at) {
         let begun = Instant::now();
-        match dial(&address, config.clone()).await {
+        match dial(&address, config.clone().answer_timeout(ANSWER)).await {
             Err(error)
                 if begun.elapsed() < CONNECT
                     && error.get_ref().and_then(|error| error.downcast_ref()).is_some_and(explains) => {}
@@ -43,8 +66,9 @@ pub(crate) async fn connect(address: &Address, config: ConnectionConfig) -> io::
     Ok(connection)
 }
 
-async fn dial(address: &Address, config: ConnectionConfig) -> io::Result<Connection> {
-    let config = config.connect_timeout(CONNECT).answer_timeout(ANSWER);
+/// Makes one attempt.
+pub(crate) async fn dial(address: &Address, config: ConnectionConfig) -> io::Result<Connection> {
+    let config = config.connect_timeout(CONNECT);
     let connecting = match Dispatcher::current() {
         Some(here) => here.connect(address, config),
         None => dispatchers()?.connect(address, config),

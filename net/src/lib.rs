@@ -1,7 +1,7 @@
 //! tokio's [`TcpListener`] and [`TcpStream`] over RDMA. Where there is none, they are TCP sockets.
 //!
-//! A program changes one line: `use tokio::net::{TcpListener, TcpStream}` becomes `use ucrpc_net::{TcpListener,
-//! TcpStream}`. Methods and traits are the same, and there is a [`TcpSocket`], too.
+//! `use tokio::net::{TcpListener, TcpStream}` becomes `use ucrpc_net::{TcpListener, TcpStream}`, and clients put `auto://`
+//! before the addresses of servers that have done the same. Methods and traits are tokio's, and there is a [`TcpSocket`], too.
 //!
 //! ```
 //! use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -16,7 +16,7 @@
 //!     let (mut reader, mut writer) = stream.split();
 //!     tokio::io::copy(&mut reader, &mut writer).await
 //! });
-//! let mut stream = TcpStream::connect(address).await?;
+//! let mut stream = TcpStream::connect(format!("auto://{address}")).await?;
 //! stream.write_all(b"hello").await?;
 //! stream.shutdown().await?;
 //! let mut answer = String::new();
@@ -31,18 +31,19 @@
 //!
 //! | client | server | over |
 //! |---|---|---|
-//! | `ucrpc-net` | `ucrpc-net` | RDMA if both machines have it and a common cluster key, else TCP |
+//! | `ucrpc-net`, to `auto://host:port` | `ucrpc-net` | RDMA if both machines have it and a common cluster key, else TCP |
 //! | any program | `ucrpc-net` | TCP |
-//! | `ucrpc-net` | any program | TCP |
+//! | `ucrpc-net`, to `host:port` | any program | TCP |
 //!
-//! A client greets the server to find out. A server that does not use this crate gets these bytes, and then a second
-//! connection without them. If it says nothing at all, that takes 2 s, and the next minute's connections know. The address
-//! `tcp://host:port` does without the greeting. [`TcpStream::info`] says what a stream runs over, and why not over RDMA.
+//! With `auto://`, a client greets the server to agree on the transport. `UCRPC_TRANSPORT=auto` does that for all addresses without
+//! a scheme, so set it only if all servers of the process use this crate. Any other server takes the greeting for data, and then gets
+//! a second connection without it. If it says nothing at all, that takes 2 s, and the next minute's connections know.
+//! [`TcpStream::info`] says what a stream runs over, and why not over RDMA.
 //!
 //! # Differences from tokio
 //!
-//! - If a server speaks first, a plain TCP client waits a second for its first bytes: until then it could still say that
-//!   it speaks ucrpc.
+//! - If a server speaks first, a client without `auto://` waits a second for its first bytes: until then it could still
+//!   send a greeting.
 //! - Over RDMA, the process itself sends what was written, not the kernel. So when `main` returns or somebody calls `exit`,
 //!   the process waits until the peers have everything. It gives up if they take nothing for 10 s. A process that is killed
 //!   or aborts loses what it had not sent, and the peer's reads fail with `ConnectionReset`. `shutdown` does not wait for
@@ -100,4 +101,22 @@ fn config() -> ConnectionConfig {
         .linger(Duration::from_secs(120))
         // HTTP/2 writes 16 KiB at a time. Those pieces go out without asking the peer first.
         .rendezvous_from(64 << 10)
+}
+
+/// What `ucrpc tunnel` needs from this crate. It is not an API.
+#[doc(hidden)]
+pub mod __private {
+    use ucrpc_transport::{__private::with_key_proof, ListenConfig};
+
+    use super::{Address, TcpListener, TcpStream, config, dial::dial, io};
+
+    /// Listens for clients that have the cluster key.
+    pub async fn bind_with_key(address: &Address) -> io::Result<TcpListener> {
+        TcpListener::bind_with(address, ListenConfig::default().connection(with_key_proof(config()))).await
+    }
+
+    /// Connects to a server that uses this crate. It never goes on without a hello, because the server may demand the key.
+    pub async fn connect_with_key(address: &Address) -> io::Result<TcpStream> {
+        TcpStream::new(dial(&address.clone().with_override()?, with_key_proof(config())).await?)
+    }
 }

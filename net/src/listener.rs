@@ -35,9 +35,13 @@ impl TcpListener {
     /// # Errors
     /// `InvalidInput` for a string that is not an address; the system's error if it can't be bound.
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
+        Self::bind_with(address, listen_config()).await
+    }
+
+    pub(crate) async fn bind_with(address: impl ToSocketAddrs, config: ListenConfig) -> io::Result<Self> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "no address to listen on");
         for address in address.to_addresses()? {
-            match resolve(address).await.and_then(|address| Self::listen(&address)) {
+            match resolve(address).await.and_then(|address| Self::listen(&address, config.clone())) {
                 Ok(listener) => return Ok(listener),
                 Err(error) => failure = error,
             }
@@ -45,10 +49,10 @@ impl TcpListener {
         Err(failure)
     }
 
-    fn listen(address: &Address) -> io::Result<Self> {
+    fn listen(address: &Address, config: ListenConfig) -> io::Result<Self> {
         Self::new(match Dispatcher::current() {
-            Some(here) => here.listen(address, listen_config())?,
-            None => dispatchers()?.listen(address, listen_config())?,
+            Some(here) => here.listen(address, config)?,
+            None => dispatchers()?.listen(address, config)?,
         })
     }
 

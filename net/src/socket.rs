@@ -14,7 +14,10 @@ use socket2::Socket;
 use ucrpc_transport::{__private::Mutex, Address};
 
 use self::redial::Redial;
-use crate::{TcpListener, TcpStream, config, dial::connect};
+use crate::{
+    TcpListener, TcpStream, config,
+    dial::{bare, connect},
+};
 
 /// A socket that is not a stream or a listener yet: tokio's [`TcpSocket`](tokio::net::TcpSocket), whose methods set its options
 /// and bind it. They hold for the TCP connection. Over RDMA, that only opens the stream and watches the peer.
@@ -55,14 +58,26 @@ impl TcpSocket {
         Self(tokio::net::TcpSocket::from_std_stream(socket))
     }
 
-    /// Opens a connection, as [`TcpStream::connect`] does.
-    ///
-    /// A server that does not use this crate needs a second connection. That has the same options and local address. On
-    /// macOS it has a new socket, which keeps only the options that tokio can set.
+    /// Opens a connection, as [`TcpStream::connect`] does for an address without a scheme. The server may be any program.
     ///
     /// # Errors
     /// Why the connection failed.
     pub async fn connect(self, address: SocketAddr) -> io::Result<TcpStream> {
+        self.dial(bare(Address::Auto(address.into()))).await
+    }
+
+    /// Opens a connection to a server that uses this crate, as [`TcpStream::connect`] does for `auto://`.
+    ///
+    /// Any other server gets the greeting, and then a second connection. That has the same options and local address. On
+    /// macOS it has a new socket, which keeps only the options that tokio can set.
+    ///
+    /// # Errors
+    /// Why the connection failed.
+    pub async fn connect_auto(self, address: SocketAddr) -> io::Result<TcpStream> {
+        self.dial(Address::Auto(address.into())).await
+    }
+
+    async fn dial(self, address: Address) -> io::Result<TcpStream> {
         let socket = Socket::from(self.as_fd().try_clone_to_owned()?);
         drop(self);
         let linger = socket.linger()?;
@@ -72,7 +87,7 @@ impl TcpSocket {
         config.sockets = Some(Arc::new(move |_| {
             own.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?.lock().unconnected().map(Into::into)
         }));
-        let stream = TcpStream::new(connect(&Address::Auto(address.into()), config).await?)?;
+        let stream = TcpStream::new(connect(&address, config).await?)?;
         stream.set_linger(linger)?;
         Ok(stream)
     }

@@ -20,7 +20,7 @@ use ucrpc_transport::{__private::os, Connection, ConnectionInfo, Keepalive, Tran
 
 use crate::{
     ToSocketAddrs, config,
-    dial::connect,
+    dial::{bare, connect},
     tcp::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, WriteHalf},
     wire::{Frames, Kernel, Wire, either},
 };
@@ -42,7 +42,7 @@ struct Shared {
 }
 
 impl TcpStream {
-    /// Opens a connection.
+    /// Opens a connection. It can use RDMA only if the address says so, as in `auto://host:port`: see [`ToSocketAddrs`].
     ///
     /// # Errors
     /// `InvalidInput` for a string that is not an address, otherwise the reason why the last address failed.
@@ -51,7 +51,9 @@ impl TcpStream {
     /// Dropping the future closes the connection.
     pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "no address to connect to");
+        let has_scheme = address.has_scheme();
         for address in address.to_addresses()? {
+            let address = if has_scheme { address } else { bare(address) };
             match connect(&address, config()).await {
                 Ok(connection) => return Self::new(connection),
                 Err(error) => failure = error,

@@ -191,6 +191,26 @@ async fn plain_servers_are_reached_with_a_tcp_address() {
 }
 
 #[tokio::test]
+async fn a_plain_server_gets_only_the_programs_bytes_unless_the_address_has_a_scheme() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let at = listener.local_addr().unwrap();
+    let clients = [
+        TcpStream::connect(at).await,
+        TcpStream::connect(at.to_string()).await,
+        TcpStream::connect(&*at.to_string()).await,
+        TcpStream::connect(("127.0.0.1", at.port())).await,
+        TcpStream::connect(&[at][..]).await,
+        TcpSocket::new_v4().unwrap().connect(at).await,
+    ];
+    for client in clients {
+        client.unwrap().write_all(b"disk 3 is full").await.unwrap();
+        let mut all = Vec::new();
+        timeout(PATIENCE, listener.accept().await.unwrap().0.read_to_end(&mut all)).await.unwrap().unwrap();
+        assert_eq!(all, b"disk 3 is full");
+    }
+}
+
+#[tokio::test]
 async fn several_tasks_may_accept_at_once() {
     let listener = std::sync::Arc::new(TcpListener::bind("127.0.0.1:0").await.unwrap());
     let accepting: Vec<_> = (0..4)
@@ -202,7 +222,7 @@ async fn several_tasks_may_accept_at_once() {
     tokio::task::yield_now().await;
     let mut ours = Vec::new();
     for _ in 0..4 {
-        ours.push(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        ours.push(TcpStream::connect(format!("auto://{}", listener.local_addr().unwrap())).await.unwrap());
     }
     let mut peers: Vec<SocketAddr> = Vec::new();
     for task in accepting {
@@ -228,7 +248,7 @@ async fn errors_have_the_kinds_of_tokios() {
 
 /// Servers that do not know ucrpc react to its hello in three ways: they hang up, they wait, or they say what they always say.
 #[tokio::test]
-async fn plain_servers_are_reached_without_a_scheme() {
+async fn plain_servers_are_reached_after_a_greeting() {
     for reaction in ["hangs up", "waits", "speaks first"] {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -247,7 +267,8 @@ async fn plain_servers_are_reached_without_a_scheme() {
                 }
             }
         });
-        let mut client = timeout(PATIENCE, TcpStream::connect(address)).await.expect(reaction).unwrap();
+        let mut client =
+            timeout(PATIENCE, TcpStream::connect(format!("auto://{address}"))).await.expect(reaction).unwrap();
         assert_eq!(client.info().unwrap().transport, Transport::Tcp);
         client.write_all(b"PING").await.unwrap();
         let mut answer = String::new();
@@ -324,7 +345,7 @@ async fn a_socket_keeps_its_options_and_address_for_any_server() {
     };
     let ((at, listener), (from, client)) = (bound("127.0.0.1:0"), bound("127.0.0.2:0"));
     let listener = listener.listen(16).unwrap();
-    let (client, (mut server, peer)) = tokio::try_join!(client.connect(at), listener.accept()).unwrap();
+    let (client, (mut server, peer)) = tokio::try_join!(client.connect_auto(at), listener.accept()).unwrap();
     assert_eq!((peer, client.ttl().unwrap(), server.ttl().unwrap()), (from, 11, 11));
     drop(client);
     assert_eq!(timeout(PATIENCE, server.read(&mut [0])).await.unwrap().unwrap(), 0);
@@ -335,7 +356,7 @@ async fn a_socket_keeps_its_options_and_address_for_any_server() {
         plain.accept().await
     };
     let (mut client, (mut server, peer)) =
-        tokio::try_join!(client.connect(plain.local_addr().unwrap()), second).unwrap();
+        tokio::try_join!(client.connect_auto(plain.local_addr().unwrap()), second).unwrap();
     client.write_all(b"x").await.unwrap();
     assert_eq!((peer, client.ttl().unwrap(), server.read_u8().await.unwrap()), (from, 11, b'x'));
 }

@@ -257,6 +257,8 @@ pub struct ConnectionConfig {
     pub(crate) answer_timeout: Option<Duration>,
     /// How long opening may take if the peer's host answers.
     pub(crate) paused_connect_timeout: Option<Duration>,
+    /// A listener admits only clients that prove the cluster key, and a client always sends a hello: see `open/negotiation/admit.rs`.
+    pub(crate) needs_key: bool,
     /// The connection that this side dials is a side connection: see `open/mark.rs`.
     pub(crate) is_side: bool,
     /// What the channel that dials has met so far.
@@ -381,6 +383,7 @@ impl Default for ConnectionConfig {
             rendezvous_from: None,
             tls: None,
             answer_timeout: None,
+            needs_key: false,
             is_side: false,
             retry: None,
             channel_timeout: None,

@@ -42,12 +42,8 @@ impl Method {
 
     /// Converts a request from JSON.
     pub(super) fn request(&self, json: &str) -> Result<Serialized, Failure> {
-        let parsed = ucrpc_json::read(json.as_bytes(), &self.descriptor.input(), &[], Dialect::Tool);
-        let parsed = parsed.map_err(|error| self.wrong(&error))?;
-        if let Some(warning) = parsed.warning {
-            eprintln!("warning: {warning}");
-        }
-        Ok(Serialized(parsed.message.into()))
+        let message = ucrpc_json::read(json.as_bytes(), &self.descriptor.input(), &[], Dialect::Tool);
+        Ok(Serialized(message.map_err(|error| self.wrong(&error))?.into()))
     }
 
     /// Converts the requests of a stream: JSON values one after the other.

@@ -16,11 +16,22 @@ pub struct Error {
     pub(crate) message: Option<MessageDescriptor>,
     /// The message is valid protobuf, but protobuf's mapping has no JSON for it.
     pub(crate) has_no_form: bool,
+    pub(crate) is_ignorable: bool,
 }
 
 impl Error {
     pub(crate) fn new(text: impl fmt::Display) -> Self {
-        Self { text: text.to_string().replace(char::is_control, " "), message: None, has_no_form: false }
+        Self {
+            text: text.to_string().replace(char::is_control, " "),
+            message: None,
+            has_no_form: false,
+            is_ignorable: false,
+        }
+    }
+
+    /// Returns true for a fault that [`Dialect::Lenient`](crate::Dialect::Lenient) ignores.
+    pub fn is_ignorable(&self) -> bool {
+        self.is_ignorable
     }
 
     /// The type of the innermost object in which the JSON is wrong.

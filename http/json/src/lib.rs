@@ -15,7 +15,7 @@ mod write;
 
 pub use self::{
     error::Error,
-    read::{Parsed, read, values},
+    read::{read, values},
     schema::Dialect,
     write::{Layout, write},
 };

@@ -23,9 +23,3 @@ pub(crate) fn integer(text: &str) -> Option<i128> {
     let size = significant.parse().unwrap_or(i128::MAX).saturating_mul(scale);
     Some(if is_negative { -size } else { size })
 }
-
-/// The integer that a number is as a `double`, if only digits beyond that precision make it a fraction.
-pub(crate) fn rounded(text: &str) -> Option<i128> {
-    const EXACT: f64 = (1_u64 << 53) as f64;
-    text.parse::<f64>().ok().filter(|number| number.fract() == 0.0 && number.abs() < EXACT).map(|number| number as i128)
-}

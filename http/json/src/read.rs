@@ -3,7 +3,10 @@
 //! serde_json checks the syntax, and splits one object or list at a time into the texts of its parts. So numbers keep all
 //! their digits, and `@type` may come last.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use base64::{
     Engine, alphabet,
@@ -29,16 +32,10 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     PAD.with_decode_allow_trailing_bits(true).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A message that was read from JSON.
-#[derive(Debug)]
-pub struct Parsed {
-    /// The serialized message.
-    pub message: Vec<u8>,
-    /// The first fault that was tolerated, such as a key that is given twice.
-    pub warning: Option<Error>,
-}
+/// How many messages may lie around a nested one. prost decodes no more.
+const MAX_NESTING: usize = 100;
 
-/// Converts one JSON value. An `Any` may also have a type from the `others`.
+/// Converts one JSON value to a serialized message. An `Any` may also have a type from the `others`.
 ///
 /// # Errors
 ///
@@ -48,16 +45,14 @@ pub fn read(
     schema: &MessageDescriptor,
     others: &[DescriptorPool],
     dialect: Dialect,
-) -> Result<Parsed, Error> {
+) -> Result<Vec<u8>, Error> {
     let text = text.trim_prefix("\u{feff}".as_bytes());
-    let mut reader = Reader { dialect, others, is_lenient: false, warning: None };
-    let message = if text.trim_ascii().is_empty() && dialect != Dialect::Tool {
-        reader.fields(&Members::new(), schema, &Place::default())?
-    } else {
-        let json: &RawValue = serde_json::from_slice(text).map_err(Error::new)?;
-        reader.message(json.get(), schema, &Place::default())?
-    };
-    Ok(Parsed { message, warning: reader.warning })
+    let mut reader = Reader { dialect, others, nesting: 0 };
+    if text.trim_ascii().is_empty() && dialect != Dialect::Tool {
+        return reader.fields(&Members::new(), schema, &Place::default());
+    }
+    let json: &RawValue = serde_json::from_slice(text).map_err(Error::new)?;
+    reader.message(json.get(), schema, &Place::default())
 }
 
 /// Splits a text into the JSON values that follow each other in it.
@@ -95,30 +90,35 @@ impl<'j> Visitor<'j> for Object {
 struct Reader<'a> {
     dialect: Dialect,
     others: &'a [DescriptorPool],
-    /// It is inside an `Any` or an extension. Released programs may rely on it that less is checked there.
-    is_lenient: bool,
-    warning: Option<Error>,
+    /// How many messages lie around the one that is being read.
+    nesting: usize,
 }
 
 impl Reader<'_> {
-    /// Fails with the error if it `refuses`, and otherwise keeps it as the warning.
-    fn object_to(&mut self, refuses: bool, error: impl FnOnce() -> Error) -> Result<(), Error> {
-        if refuses {
-            return Err(error());
+    /// Fails with a fault that only the lenient dialect ignores.
+    fn doubt(&self, fault: fmt::Arguments<'_>) -> Result<(), Error> {
+        if self.dialect == Dialect::Lenient {
+            return Ok(());
         }
-        self.warning.get_or_insert_with(error);
-        Ok(())
+        let mut error = Error::new(fault);
+        error.is_ignorable = true;
+        Err(error)
     }
 
-    fn given_twice(&mut self, at: &Place<'_>) -> Result<(), Error> {
-        self.object_to(self.dialect == Dialect::Tool, || Error::new(format_args!("{at} is given twice")))
+    fn given_twice(&self, at: &Place<'_>) -> Result<(), Error> {
+        self.doubt(format_args!("{at} is given twice"))
     }
 
-    fn leniently<T>(&mut self, is_lenient: bool, read: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.is_lenient;
-        self.is_lenient |= is_lenient;
+    /// Reads a message within the current one, or an entry of a map. The tool leaves the limit to its server.
+    fn nested<T>(&mut self, at: &Place<'_>, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
+        if self.nesting == MAX_NESTING && self.dialect != Dialect::Tool {
+            return Err(at.error(format_args!(
+                "each level of a Struct takes three messages, and these are nested more than {MAX_NESTING} deep"
+            )));
+        }
+        self.nesting += 1;
         let result = read(self);
-        self.is_lenient = before;
+        self.nesting -= 1;
         result
     }
 
@@ -181,16 +181,15 @@ impl Reader<'_> {
         let unknown =
             || at.error(format_args!("no schema has the type {}", short(url.rsplit('/').next().unwrap_or(""))));
         let schema = find_type(&url, any, self.others).ok_or_else(unknown)?;
-        let value = self.leniently(true, |reader| {
-            // Some libraries, such as prost-reflect, write a value for `Empty`.
-            if !is_wrapped(&schema) && schema.full_name() != EMPTY {
-                return reader.fields(&members, &schema, at);
-            }
+        // Some libraries, such as prost-reflect, write a value for `Empty`.
+        let value = if is_wrapped(&schema) || schema.full_name() == EMPTY {
             let value = members.remove("value").or((schema.full_name() == EMPTY).then_some("{}"));
             let value = value.ok_or_else(|| at.error(format_args!("an Any with a {} needs a value", schema.name())))?;
-            members.keys().try_for_each(|key| reader.unknown(any, &at.then(Step::Field(key))))?;
-            reader.message(value, &schema, &at.then(Step::Field("value")))
-        })?;
+            members.keys().try_for_each(|key| self.unknown(any.full_name(), &at.then(Step::Field(key))))?;
+            self.message(value, &schema, &at.then(Step::Field("value")))?
+        } else {
+            self.fields(&members, &schema, at)?
+        };
         Record::new(1, WireType::LengthDelimited, 0, url.as_bytes()).put(&mut out);
         if !value.is_empty() {
             Record::new(2, WireType::LengthDelimited, 0, &value).put(&mut out);
@@ -198,20 +197,16 @@ impl Reader<'_> {
         Ok(out)
     }
 
-    fn unknown(&self, schema: &MessageDescriptor, at: &Place<'_>) -> Result<(), Error> {
-        match self.dialect {
-            Dialect::Brpc => Ok(()),
-            _ => Err(Error::new(format_args!("there is no field {at} in {}", schema.full_name()))),
-        }
+    fn unknown(&self, within: &str, at: &Place<'_>) -> Result<(), Error> {
+        self.doubt(format_args!("there is no field {at} in {within}"))
     }
 
     fn fields(&mut self, members: &Members<'_>, schema: &MessageDescriptor, at: &Place<'_>) -> Result<Vec<u8>, Error> {
         let mut out = Vec::new();
         let done = self.given(members, schema, at).and_then(|given| {
-            given.values().try_for_each(|(field, key, json)| {
-                let at = at.then(Step::Field(key));
-                self.leniently(field.is_extension, |reader| reader.field(json, field, &at, &mut out))
-            })
+            given
+                .values()
+                .try_for_each(|(field, key, json)| self.field(json, field, &at.then(Step::Field(key)), &mut out))
         });
         done.map(|()| out).map_err(|mut error| {
             error.message.get_or_insert_with(|| schema.clone());
@@ -232,10 +227,10 @@ impl Reader<'_> {
             let field = schema.get_field_by_json_name(key).or_else(|| schema.get_field_by_name(key));
             let extension = || schema.get_extension_by_json_name(key).as_ref().map(Field::from);
             let Some(field) = field.as_ref().map(Field::from).or_else(extension) else {
-                self.unknown(schema, &at)?;
+                self.unknown(schema.full_name(), &at)?;
                 continue;
             };
-            if is_absent(json, &field) || self.is_dropped(json, &field, &at)? {
+            if is_absent(json, &field) {
                 continue;
             }
             if given.contains_key(&field.number) {
@@ -250,7 +245,7 @@ impl Reader<'_> {
         let mut required = schema.fields().filter(|field| field.cardinality() == Cardinality::Required);
         if let Some(field) = required.find(|field| !given.contains_key(&field.number())) {
             let at = at.then(Step::Field(self.dialect.name(&field)));
-            self.object_to(!self.is_lenient, || Error::new(format_args!("the required field {at} is missing")))?;
+            return Err(Error::new(format_args!("the required field {at} is missing")));
         }
         Ok(given)
     }
@@ -265,9 +260,7 @@ impl Reader<'_> {
         let mut packed = Vec::new();
         for (index, item) in self.items(json, at)?.into_iter().enumerate() {
             let at = at.then(Step::Index(index));
-            if !self.is_dropped_item(item.get(), &field.kind, &at)? {
-                self.value(item.get(), field, &at, if field.is_packed { &mut packed } else { &mut *out })?;
-            }
+            self.value(item.get(), field, &at, if field.is_packed { &mut packed } else { &mut *out })?;
         }
         if !packed.is_empty() {
             Record::new(field.number, WireType::LengthDelimited, 0, &packed).put(out);
@@ -284,18 +277,22 @@ impl Reader<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
         let entries = if json.starts_with('[') { self.listed(json, at)? } else { self.members(json, at)? };
+        // Different texts may mean the same number, such as `1` and `1.0`.
+        let mut numbers = BTreeSet::new();
         for (key, json) in entries {
             let (at, mut entry) = (at.then(Step::Key(&key)), Vec::new());
-            let is_dropped = self.is_dropped(json, value_field, &at)?;
-            if is_dropped && field.is_map {
-                continue;
-            }
             let is_literal = key_field.kind == Kind::Bool && matches!(&*key, "true" | "false");
             let key = if is_literal { key.clone() } else { serde_json::Value::from(key.as_str()).to_string() };
-            self.value(&key, key_field, &at, &mut entry)?;
-            if field.is_map || !(is_dropped || is_absent(json, value_field)) {
-                self.field(json, value_field, &at, &mut entry)?;
+            if key_field.kind != Kind::String && !numbers.insert(bits(&key, &key_field.kind, &at)?) {
+                self.given_twice(&at)?;
             }
+            self.nested(&at, |reader| {
+                reader.value(&key, key_field, &at, &mut entry)?;
+                if !field.is_map && is_absent(json, value_field) {
+                    return Ok(());
+                }
+                reader.field(json, value_field, &at, &mut entry)
+            })?;
             Record::new(field.number, field.wire(), 0, &entry).put(out);
         }
         Ok(())
@@ -309,6 +306,8 @@ impl Reader<'_> {
             let members = self.members(item.get(), &inner)?;
             let entry = members.get("key").filter(|key| !key.starts_with(['n', '[', '{'])).zip(members.get("value"));
             let (key, value) = entry.ok_or_else(|| inner.error("each entry of a map needs a key and a value"))?;
+            let mut others = members.keys().filter(|name| !matches!(name.as_str(), "key" | "value"));
+            others.try_for_each(|name| self.unknown("an entry of a map", &inner.then(Step::Field(name))))?;
             let key = unquoted(key, &inner)?;
             if entries.insert(key.clone(), value).is_some() {
                 self.given_twice(&at.then(Step::Key(&key)))?;
@@ -317,29 +316,13 @@ impl Reader<'_> {
         Ok(entries)
     }
 
-    fn is_dropped(&mut self, json: &str, field: &Field, at: &Place<'_>) -> Result<bool, Error> {
-        if field.is_list {
-            return Ok(false);
-        }
-        self.leniently(field.is_extension, |reader| reader.is_dropped_item(json, &field.kind, at))
-    }
-
-    /// Returns true for an unknown name of an enum in a place where that is only worth a warning.
-    fn is_dropped_item(&mut self, json: &str, kind: &Kind, at: &Place<'_>) -> Result<bool, Error> {
-        let may_drop = self.is_lenient && self.dialect == Dialect::Brpc && json.starts_with('"');
-        match kind.as_enum().filter(|_| may_drop).map(|schema| enum_number(json, schema, at)) {
-            Some(Err(error)) => self.object_to(false, || error).map(|()| true),
-            _ => Ok(false),
-        }
-    }
-
     /// Writes one value of a field. That of a packed list has no key.
     fn value(&mut self, json: &str, field: &Field, at: &Place<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
         let (bits, bytes) = match &field.kind {
-            Kind::Message(schema) => (0, self.message(json, schema, at)?),
+            Kind::Message(schema) => (0, self.nested(at, |reader| reader.message(json, schema, at))?),
             Kind::String => (0, string(json, at)?.into_bytes()),
             Kind::Bytes => (0, bytes(json, at)?),
-            kind => (self.bits(json, kind, at)?, Vec::new()),
+            kind => (bits(json, kind, at)?, Vec::new()),
         };
         let record = Record::new(field.number, field.wire(), bits, &bytes);
         if field.is_packed {
@@ -349,39 +332,32 @@ impl Reader<'_> {
         }
         Ok(())
     }
+}
 
-    /// What the wire has for a number, a boolean or an enum.
-    fn bits(&mut self, json: &str, kind: &Kind, at: &Place<'_>) -> Result<u64, Error> {
-        let text = unquoted(json, at)?;
-        // Only a string may stand for infinity.
-        let float = |read: Option<(u64, bool)>| match read {
-            Some((_, true)) if !json.starts_with('"') => Err(at.error(format_args!("{} is too large", short(json)))),
-            read => read.map(|(bits, _)| bits).ok_or_else(|| is_not(json, "a number", at)),
-        };
-        let (is_signed, width) = match kind {
-            Kind::Double => return float(text.parse().ok().map(|it: f64| (it.to_bits(), it.is_infinite()))),
-            Kind::Float => return float(text.parse().ok().map(|it: f32| (it.to_bits().into(), it.is_infinite()))),
-            Kind::Bool => return json.parse::<bool>().map(u64::from).map_err(|_| is_not(json, "true or false", at)),
-            Kind::Enum(schema) => return enum_number(json, schema, at).map(|number| number as u64),
-            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => (true, 32),
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => (true, 64),
-            Kind::Uint32 | Kind::Fixed32 => (false, 32),
-            _ => (false, 64),
-        };
-        let number = match numbers::integer(&text) {
-            Some(number) => number,
-            None => {
-                let rounded = numbers::rounded(json);
-                self.object_to(rounded.is_none(), || is_not(json, "an integer", at))?;
-                rounded.unwrap_or_default()
-            }
-        };
-        let (least, sign) = if is_signed { (-1_i128 << (width - 1), "with") } else { (0, "without") };
-        if !(least..least + (1 << width)).contains(&number) {
-            return Err(at.error(format_args!("{} does not fit into {width} bits {sign} a sign", short(json))));
-        }
-        Ok(if matches!(kind, Kind::Sint32 | Kind::Sint64) { (number << 1) ^ (number >> 127) } else { number } as u64)
+/// What the wire has for a number, a boolean or an enum.
+fn bits(json: &str, kind: &Kind, at: &Place<'_>) -> Result<u64, Error> {
+    let text = unquoted(json, at)?;
+    // Only a string may stand for infinity.
+    let float = |read: Option<(u64, bool)>| match read {
+        Some((_, true)) if !json.starts_with('"') => Err(at.error(format_args!("{} is too large", short(json)))),
+        read => read.map(|(bits, _)| bits).ok_or_else(|| is_not(json, "a number", at)),
+    };
+    let (is_signed, width) = match kind {
+        Kind::Double => return float(text.parse().ok().map(|it: f64| (it.to_bits(), it.is_infinite()))),
+        Kind::Float => return float(text.parse().ok().map(|it: f32| (it.to_bits().into(), it.is_infinite()))),
+        Kind::Bool => return json.parse::<bool>().map(u64::from).map_err(|_| is_not(json, "true or false", at)),
+        Kind::Enum(schema) => return enum_number(json, schema, at).map(|number| number as u64),
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => (true, 32),
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => (true, 64),
+        Kind::Uint32 | Kind::Fixed32 => (false, 32),
+        _ => (false, 64),
+    };
+    let number = numbers::integer(&text).ok_or_else(|| is_not(json, "an integer", at))?;
+    let (least, sign) = if is_signed { (-1_i128 << (width - 1), "with") } else { (0, "without") };
+    if !(least..least + (1 << width)).contains(&number) {
+        return Err(at.error(format_args!("{} does not fit into {width} bits {sign} a sign", short(json))));
     }
+    Ok(if matches!(kind, Kind::Sint32 | Kind::Sint64) { (number << 1) ^ (number >> 127) } else { number } as u64)
 }
 
 /// `null` leaves a field unset, unless it is a value of the field's type.

@@ -6,18 +6,24 @@ use prost_reflect::{DescriptorPool, ExtensionDescriptor, FieldDescriptor, Kind, 
 /// The flavour of JSON. Each one reads both spellings of a name, and integers as numbers or as strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// Names are as in the `.proto` file, and 64-bit integers are numbers. Unknown fields are ignored.
+    /// Names are as in the `.proto` file, and 64-bit integers are numbers.
     Brpc,
-    /// Names are in camel case, and 64-bit integers are strings. Unknown fields are refused.
+    /// As `Brpc`, but unknown fields are ignored, and the last value of a repeated key counts. All others refuse both.
+    Lenient,
+    /// Names are in camel case, and 64-bit integers are strings.
     Protobuf,
-    /// As `Protobuf`, for a person at a terminal. A key that is given twice is refused. Fields with default values are
-    /// written, and a value that has no form in JSON is written as an object with its fields.
+    /// As `Protobuf`, for a person at a terminal. Fields with default values are written, and a value that has no form in JSON is
+    /// written as an object with its fields.
     Tool,
 }
 
 impl Dialect {
+    pub(crate) fn is_brpc(self) -> bool {
+        matches!(self, Self::Brpc | Self::Lenient)
+    }
+
     pub(crate) fn name(self, field: &FieldDescriptor) -> &str {
-        if self == Self::Brpc { field.name() } else { field.json_name() }
+        if self.is_brpc() { field.name() } else { field.json_name() }
     }
 }
 
@@ -29,7 +35,6 @@ pub(crate) struct Field {
     pub(crate) is_map: bool,
     pub(crate) is_packed: bool,
     pub(crate) is_group: bool,
-    pub(crate) is_extension: bool,
     pub(crate) has_presence: bool,
     pub(crate) oneof: Option<OneofDescriptor>,
 }
@@ -43,7 +48,6 @@ impl From<&FieldDescriptor> for Field {
             is_map: field.is_map(),
             is_packed: field.is_packed(),
             is_group: field.is_group(),
-            is_extension: false,
             has_presence: field.supports_presence(),
             oneof: field.containing_oneof(),
         }
@@ -59,7 +63,6 @@ impl From<&ExtensionDescriptor> for Field {
             is_map: field.is_map(),
             is_packed: field.is_packed(),
             is_group: field.is_group(),
-            is_extension: true,
             has_presence: field.supports_presence(),
             oneof: None,
         }

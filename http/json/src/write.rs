@@ -359,9 +359,7 @@ impl Writer<'_> {
                 Some(value) => self.json(value.name()),
                 None => self.json(bits as i32),
             },
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 | Kind::Uint64 | Kind::Fixed64
-                if self.dialect != Dialect::Brpc =>
-            {
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 | Kind::Uint64 | Kind::Fixed64 if !self.dialect.is_brpc() => {
                 _ = write!(self.out, "\"{}\"", integer(bits, kind));
             }
             _ => self.json(integer(bits, kind)),

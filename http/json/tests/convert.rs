@@ -20,7 +20,7 @@ fn to_json(message: &[u8], dialect: Dialect) -> Result<String, String> {
 }
 
 fn from_json(json: &str, dialect: Dialect) -> Result<Vec<u8>, String> {
-    read(json.as_bytes(), &ALL, &[], dialect).map(|parsed| parsed.message).map_err(|error| error.to_string())
+    read(json.as_bytes(), &ALL, &[], dialect).map_err(|error| error.to_string())
 }
 
 fn echo(json: &str, dialect: Dialect) -> Result<String, String> {
@@ -97,7 +97,7 @@ fn what_the_mapping_allows_is_read_and_written_in_its_canonical_form() {
         ("\u{feff} {}\r\n", "{}"),
     ];
     for (json, canonical) in ALLOWED.iter().chain(&more) {
-        for dialect in [Brpc, Protobuf, Tool] {
+        for dialect in [Brpc, Lenient, Protobuf, Tool] {
             assert_eq!(echo(json, dialect).as_deref(), Ok(*if canonical.is_empty() { json } else { canonical }));
         }
     }
@@ -136,28 +136,60 @@ fn errors_name_the_field() {
 }
 
 #[test]
-fn faults_that_a_server_tolerates_are_warnings() {
-    for (json, meaning, warning) in [
+fn only_the_lenient_dialect_reads_other_values_than_were_written() {
+    for (json, meaning, fault) in [
         (r#"{"i32":1,"i32":2}"#, r#"{"i32":2}"#, "i32 is given twice"),
         (r#"{"longName":"a","long_name":"b"}"#, r#"{"longName":"b"}"#, "long_name is given twice"),
-        (r#"{"i32":1.00000000000000000001}"#, r#"{"i32":1}"#, "i32: 1.00000000000000000001 is not an integer"),
-        (r#"{"any":{"@type":"/kinds.All","colour":"X"}}"#, r#"{"any":{"@type":"/kinds.All"}}"#, "any.colour: kinds"),
-        (r#"{"any":{"@type":"/kinds.Old"}}"#, r#"{"any":{"@type":"/kinds.Old"}}"#, "the required field any.id"),
-        (r#"{"old":{"id":1,"[kinds.size]":"X"}}"#, r#"{"old":{"id":1}}"#, "old.[kinds.size]: kinds.Old.Size has no"),
+        (r#"{"byNumber":{"1":0,"1.0":1}}"#, r#"{"byNumber":{"1":"BLUE"}}"#, r#"byNumber["1.0"] is given twice"#),
+        (r#"{"longname":"a"}"#, "{}", "there is no field longname in kinds.All"),
+        (r#"{"any":{"@type":"/kinds.All","x":1}}"#, r#"{"any":{"@type":"/kinds.All"}}"#, "there is no field any.x"),
+        (
+            r#"{"byNumber":[{"key":2,"value":1,"x":0}]}"#,
+            r#"{"byNumber":{"2":"BLUE"}}"#,
+            "there is no field byNumber[0].x",
+        ),
     ] {
-        let parsed = read(json.as_bytes(), &ALL, &[], Brpc).unwrap();
-        assert_eq!(to_json(&parsed.message, Protobuf).unwrap(), meaning);
-        assert!(parsed.warning.unwrap().to_string().starts_with(warning), "{json}");
+        assert_eq!(echo(json, Lenient).as_deref(), Ok(meaning));
+        for dialect in [Brpc, Protobuf, Tool] {
+            let error = read(json.as_bytes(), &ALL, &[], dialect).expect_err(json);
+            assert!(error.is_ignorable() && error.to_string().starts_with(fault), "{json}: {error}");
+        }
     }
-    assert_eq!(from_json(r#"{"i32":1,"i32":2}"#, Tool).unwrap_err(), "i32 is given twice");
-    assert!(read(br#"{"unknown":1}"#, &ALL, &[], Brpc).unwrap().warning.is_none());
+}
+
+#[test]
+fn no_dialect_drops_or_rounds_a_value() {
+    for (json, fault) in [
+        (r#"{"i32":1.00000000000000000001}"#, "i32: 1.00000000000000000001 is not an integer"),
+        (r#"{"any":{"@type":"/kinds.All","colour":"X"}}"#, "any.colour: kinds"),
+        (r#"{"any":{"@type":"/kinds.Old"}}"#, "the required field any.id"),
+        (r#"{"old":{"id":1,"[kinds.size]":"X"}}"#, "old.[kinds.size]: kinds.Old.Size has no"),
+    ] {
+        for dialect in [Brpc, Lenient, Protobuf, Tool] {
+            let error = read(json.as_bytes(), &ALL, &[], dialect).expect_err(json);
+            assert!(!error.is_ignorable() && error.to_string().starts_with(fault), "{json}: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_server_refuses_exactly_the_values_that_are_too_deep_for_prost() {
+    for (open, close, most) in [(r#"{"a":"#, "}", 33), ("[", "]", 49)] {
+        for levels in [most, most + 1] {
+            let json = format!(r#"{{"value":{}1{}}}"#, open.repeat(levels), close.repeat(levels));
+            let decoded = DynamicMessage::decode(ALL.clone(), &*from_json(&json, Tool).unwrap());
+            assert_eq!(decoded.is_ok(), levels == most, "{json}");
+            let is_named = from_json(&json, Brpc).err().map(|error| error.ends_with("nested more than 100 deep"));
+            assert_eq!(is_named, (levels > most).then_some(true), "{json}");
+        }
+    }
 }
 
 #[test]
 fn an_any_may_have_a_type_of_another_schema() {
     let json = br#"{"any":{"@type":"x/google.protobuf.SourceContext","fileName":"a"}}"#;
     let others = [DescriptorPool::global()];
-    let message = read(json, &ALL, &others, Protobuf).unwrap().message;
+    let message = read(json, &ALL, &others, Protobuf).unwrap();
     assert_eq!(write(&message, &ALL, &others, (Protobuf, Layout::Line)).unwrap(), json);
     assert!(to_json(&message, Protobuf).unwrap_err().starts_with("any: no schema has the type"));
     let plain = r#""any":{"typeUrl":"x/google.protobuf.SourceContext","value":"CgFh"}"#;
@@ -177,7 +209,6 @@ fn prost_length(len: usize) -> Vec<u8> {
     bytes
 }
 
-/// prost-reflect is what the release 3d846d6 converts with.
 #[test]
 fn random_messages_convert_as_in_prost_reflect() {
     let mut rng = Rng::with_seed(1);
@@ -221,12 +252,14 @@ fn the_corpus_is_read_as_its_names_say_and_no_change_of_it_breaks_the_converter(
                     if rng.bool() { rng.u8(..) } else { bytes[rng.usize(..bytes.len())] };
             }
             checks::check(&changed);
-            // The releases accept what prost-reflect accepts.
+            // prost-reflect also accepts a missing required field, a repeated key, and a fraction that a `double` rounds away.
             let Ok(json) = serde_json::from_slice::<Value>(&changed) else { continue };
             if let (Ok(_), Err(error)) =
                 (DynamicMessage::deserialize(ALL.clone(), json), read(&changed, &ALL, &[], Protobuf))
             {
-                assert!(error.to_string().contains("required"), "{}: {error}", changed.escape_ascii());
+                let is_expected =
+                    ["required", "given twice", "not an integer"].map(|fault| error.to_string().contains(fault));
+                assert!(is_expected.contains(&true), "{}: {error}", changed.escape_ascii());
             }
         }
     }

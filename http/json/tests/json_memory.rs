@@ -24,5 +24,5 @@ fn many_small_items_take_little_more_than_their_json() {
     assert!(taken < 3 * json.len() + 10_000, "{taken} bytes for {}", json.len());
     let (parsed, taken) = peak(|| read(&json, &schema, &[], Dialect::Brpc).unwrap());
     println!("reading them took {taken}");
-    assert!(parsed.message == message && taken < 3 * json.len(), "{taken} bytes for {}", json.len());
+    assert!(parsed == message && taken < 3 * json.len(), "{taken} bytes for {}", json.len());
 }

@@ -8,13 +8,16 @@ use base64::{
 };
 use bytes::Bytes;
 use hyper::{
-    HeaderMap,
+    HeaderMap, Uri,
     header::{HeaderName, HeaderValue},
 };
 use ucrpc_rpc::{
     Code, Deadline, Metadata, Status,
     call::{Heading, Trace},
+    server::{Calls, HeldBytes},
 };
+
+use super::SHORT;
 
 /// The exact code of an error. This and the names that follow are brpc's.
 pub(crate) const ERROR_CODE: &str = "x-bd-error-code";
@@ -31,6 +34,8 @@ pub(crate) const UNITS: [(char, u64); 6] =
 
 /// The most entries of metadata. Headers of 16 KiB hold fewer, unless they join values with commas.
 const MAX_ENTRIES: usize = 512;
+/// The memory that a header or an entry of metadata takes beyond its [`size`], in its list and in the allocator.
+const ENTRY_MEMORY: usize = 160;
 
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_padding_mode(DecodePaddingMode::Indifferent));
@@ -47,10 +52,29 @@ fn is_reserved(name: &str) -> bool {
     }
 }
 
-/// The size of a request's path and headers as HTTP/2 counts it, with 32 bytes for each entry.
-#[cfg(feature = "grpc")]
-pub(crate) fn size(path: &str, headers: &HeaderMap) -> usize {
-    path.len() + headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum::<usize>()
+/// The size of headers as HTTP/2 counts it, with 32 bytes for each entry.
+pub(crate) fn size(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
+}
+
+/// The size of a request's URL and headers, which [`HEADERS`](crate::config::HEADERS) limits.
+pub(crate) fn request_size(uri: &Uri, headers: &HeaderMap) -> usize {
+    let url = [uri.authority().map(|host| host.as_str()), uri.path_and_query().map(|path| path.as_str())];
+    url.into_iter().flatten().map(str::len).sum::<usize>() + size(headers)
+}
+
+/// Counts `copies` of a request's head of `size` bytes towards the server's `max_running_bytes`, as far as they take more than [`SHORT`].
+pub(crate) fn hold(
+    calls: &Calls,
+    headers: &HeaderMap,
+    size: usize,
+    copies: usize,
+) -> Result<Option<HeldBytes>, Status> {
+    // Each part of a binary value becomes an entry of the metadata.
+    let binary = headers.iter().filter(|(name, _)| name.as_str().ends_with("-bin"));
+    let commas = binary.flat_map(|(_, value)| value.as_bytes()).filter(|byte| **byte == b',').count();
+    let bytes = copies * (size + ENTRY_MEMORY * (headers.len() + commas));
+    (bytes > SHORT).then(|| calls.hold_request(bytes - SHORT)).transpose()
 }
 
 /// What the headers of a request say about its call.

@@ -22,8 +22,9 @@ const COMPRESS_IN_PLACE: usize = 4 << 10;
 
 pub(super) struct Answer<'a> {
     pub(super) out: Responder,
-    request: &'a HeaderMap,
     calls: &'a Calls,
+    accepts_gzip: bool,
+    has_strict_keys: bool,
     is_gzip: bool,
     pub(super) trailers: HeaderMap,
 }
@@ -34,29 +35,31 @@ fn head() -> Response<()> {
     head
 }
 
+fn accepts_gzip(request: &HeaderMap) -> bool {
+    let lists = request.get_all(&ACCEPT_ENCODING).iter();
+    lists.flat_map(|list| list.as_bytes().split(|byte| *byte == b',')).any(|name| name.trim_ascii() == b"gzip")
+}
+
 impl<'a> Answer<'a> {
-    pub(super) fn new(out: Responder, request: &'a HeaderMap, calls: &'a Calls) -> Self {
-        Self { out, request, calls, is_gzip: false, trailers: HeaderMap::new() }
+    pub(super) fn new(out: Responder, request: &HeaderMap, calls: &'a Calls) -> Self {
+        let (accepts_gzip, has_strict_keys) = (accepts_gzip(request), keys::is_strict(request));
+        Self { out, calls, accepts_gzip, has_strict_keys, is_gzip: false, trailers: HeaderMap::new() }
     }
 
     /// Sends the headers.
     pub(super) fn begin(&mut self, parts: &ResponseParts) -> Result<(), Status> {
         call::refuse_attachment(parts)?;
         let mut head = head();
-        self.is_gzip = parts.compress != CompressType::None && self.accepts_gzip();
+        self.is_gzip = parts.compress != CompressType::None && self.accepts_gzip;
         if self.is_gzip {
             head.headers_mut().insert(&ENCODING, GZIP.clone());
         }
         if !parts.metadata.is_empty() {
             write_metadata(&parts.metadata, head.headers_mut()).map_err(Status::internal)?;
-            keys::fit(head.headers_mut(), self.request);
+            keys::fit(head.headers_mut(), self.has_strict_keys);
+            status::room_beside(head.headers());
         }
         self.out.begin(head, false).map(drop)
-    }
-
-    fn accepts_gzip(&self) -> bool {
-        let lists = self.request.get_all(&ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
-        lists.flat_map(|list| list.split(',')).any(|name| name.trim() == "gzip")
     }
 
     /// Sends the headers and the only message.
@@ -113,7 +116,7 @@ impl<'a> Answer<'a> {
     pub(super) fn end(mut self, result: Result<(), Status>) {
         status::write(&result, &mut self.trailers);
         if self.trailers.len() > 1 {
-            keys::fit(&mut self.trailers, self.request);
+            keys::fit(&mut self.trailers, self.has_strict_keys);
         }
         if let Some(body) = &mut self.out.body {
             let _ = body.send_trailers(self.trailers);

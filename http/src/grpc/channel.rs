@@ -44,6 +44,9 @@ use self::{exchange::Exchange, link::Link, target::Target};
 /// any executor. A call is sent up to three times if the server has certainly not started it, as after a GOAWAY, and no other
 /// call is repeated. For that, the channel keeps the first 2 MiB of a stream of requests until the server responds.
 ///
+/// If a stream of requests breaks off, because its producer fails or the call ends, the server gets a reset with `INTERNAL_ERROR`.
+/// So no handler takes a part of an upload for all of it.
+///
 /// Calls beyond the server's limit of streams wait in order, until their deadlines. A call's memory returns when it ends, even if the
 /// server hangs. Until such a server reads again, the connection keeps about 5 MiB, and the one message that it was writing.
 ///

@@ -17,8 +17,25 @@ use ucrpc_rpc::{__private::decode_request_message, Status, call::ResponseParts, 
 use super::{answer::Answer, messages::Messages};
 
 pub(super) const SERVICE: &str = "grpc.health.v1.Health";
-/// This method tells the names of the services.
-pub(super) const LIST: &str = "List";
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Method {
+    Check,
+    /// It tells the names of the services.
+    List,
+    Watch,
+}
+
+impl Method {
+    pub(super) fn named(name: &str) -> Result<Self, Status> {
+        match name {
+            "Check" => Ok(Self::Check),
+            "List" => Ok(Self::List),
+            "Watch" => Ok(Self::Watch),
+            _ => Err(Status::unimplemented(format!("method {SERVICE}/{name} not found"))),
+        }
+    }
+}
 
 const STATES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 const SERVING: i32 = 1;
@@ -38,12 +55,12 @@ pub(super) fn is_served(server: &Monitor, name: &str) -> bool {
 }
 
 pub(super) async fn serve(
-    method: &str,
-    mut requests: Messages,
+    method: Method,
+    requests: Messages,
     answer: &mut Answer<'_>,
     server: &Monitor,
 ) -> Result<(), Status> {
-    let service: String = decode_request_message(requests.next().await?.unwrap_or_default())?;
+    let service: String = decode_request_message(requests.into_question().await?)?;
     let is_known = service.is_empty() || service == SERVICE || is_served(server, &service);
     let state = || match server.is_ready() {
         _ if !is_known => SERVICE_UNKNOWN,
@@ -51,16 +68,17 @@ pub(super) async fn serve(
         false => NOT_SERVING,
     };
     match method {
-        "Check" if is_known => return answer.only(MessageBuf::encode(&state(), 0), &ResponseParts::default()).await,
-        "Check" => return Err(Status::not_found(format!("service {service} not found"))),
-        LIST => {
+        Method::Check if is_known => {
+            return answer.only(MessageBuf::encode(&state(), 0), &ResponseParts::default()).await;
+        }
+        Method::Check => return Err(Status::not_found(format!("service {service} not found"))),
+        Method::List => {
             let names = server.services().map(|service| service.descriptor().name).chain(["", SERVICE]);
             let state = state();
             let all = States { by_service: names.map(|name| (name.to_owned(), state)).collect() };
             return answer.only(MessageBuf::encode(&all, 0), &ResponseParts::default()).await;
         }
-        "Watch" => answer.begin(&ResponseParts::default())?,
-        _ => return Err(Status::unimplemented(format!("method {SERVICE}/{method} not found"))),
+        Method::Watch => answer.begin(&ResponseParts::default())?,
     }
     let (mut told, mut is_stopping) = (None, false);
     loop {
@@ -121,7 +139,7 @@ pub(super) fn file() -> FileDescriptorProto {
     };
     let method = vec![
         method("Check", "HealthCheck", None),
-        method(LIST, "HealthList", None),
+        method("List", "HealthList", None),
         method("Watch", "HealthCheck", Some(true)),
     ];
     let request = message("HealthCheckRequest", vec![field("service", 1, Type::String, None)]);

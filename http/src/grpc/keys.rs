@@ -23,11 +23,14 @@ pub(super) fn warn_of_odd(headers: &HeaderMap) -> bool {
     true
 }
 
-/// Removes the odd keys from a response if they would make its client fail the call.
-pub(super) fn fit(response: &mut HeaderMap, request: &HeaderMap) {
-    let is_c_core =
-        || request.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).is_some_and(|agent| agent.contains("grpc-c/"));
-    if warn_of_odd(response) && is_c_core() {
+/// Returns true if the client of this request fails a call whose response has an odd key.
+pub(super) fn is_strict(request: &HeaderMap) -> bool {
+    request.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).is_some_and(|agent| agent.contains("grpc-c/"))
+}
+
+/// Removes the odd keys from a response if its client [`is_strict`].
+pub(super) fn fit(response: &mut HeaderMap, is_strict: bool) {
+    if warn_of_odd(response) && is_strict {
         for key in response.keys().filter(is_odd).cloned().collect::<Vec<_>>() {
             response.remove(key);
         }

@@ -140,8 +140,10 @@ impl Messages {
     }
 
     /// Requests for health and reflection.
-    pub(super) fn questions(stream: Inflow, encoding: CompressType) -> Self {
-        Self::new(stream, encoding, MAX_QUESTION)
+    pub(super) fn questions(stream: Inflow, encoding: CompressType, calls: &Calls) -> Self {
+        let mut questions = Self::new(stream, encoding, MAX_QUESTION);
+        questions.cutter.message = Arriving::at(calls);
+        questions
     }
 
     /// Requests for a service, within its server's limits.
@@ -169,6 +171,7 @@ impl Messages {
 
     /// The request of a method that takes one, still compressed.
     pub(super) async fn only(&mut self) -> Result<(Bytes, CompressType), Status> {
+        self.cutter.message.insist();
         let (Some((message, how)), None) = (self.next_packed().await?, self.next_packed().await?) else {
             return Err(malformed("this method takes exactly one message"));
         };
@@ -177,6 +180,13 @@ impl Messages {
             self.cutter.message.release();
         }
         Ok((message, how))
+    }
+
+    /// The request of a health check, decompressed. It may be left out.
+    pub(super) async fn into_question(mut self) -> Result<Bytes, Status> {
+        self.cutter.message.insist();
+        let Some(question) = self.next().await? else { return Ok(Bytes::new()) };
+        self.next().await?.map_or(Ok(question), |_| Err(malformed("this method takes exactly one message")))
     }
 
     /// The next message, decompressed.

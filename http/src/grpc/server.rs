@@ -10,7 +10,7 @@ use ucrpc_rpc::{
     Code, Origin, Status,
     call::{Heading, Reply, ResponseParts},
     codec::CompressType,
-    server::{Delivery, NewCall},
+    server::{Calls, Delivery, HeldBytes, NewCall},
     wire::MessageBuf,
 };
 
@@ -32,29 +32,41 @@ use crate::{
 pub(crate) async fn serve(request: Request<Inflow>, responder: Responder, visit: &Visit, is_under_way: bool) {
     let (head, body) = request.into_parts();
     let mut answer = Answer::new(responder, &head.headers, &visit.calls);
-    match route(&head, body, &mut answer, visit, is_under_way).await {
+    match route(head, body, &mut answer, visit, is_under_way).await {
         // Clients repeat such a call elsewhere by themselves, even without a policy for retries.
         Err(status) if status.code() == Code::ELOGOFF && status.origin() == Origin::Local => answer.out.refuse(),
         result => answer.end(result),
     }
 }
 
-/// The service and the method, what the headers say about the call, and how its messages may be compressed.
-fn read_head(head: &Parts) -> Result<((&str, &str), Heading, CompressType), Status> {
-    let len = headers::size(head.uri.path(), &head.headers);
-    if len > HEADERS {
-        let text = format!(
-            "the request's headers have {len} bytes, and may have {HEADERS}: put large values into the message"
-        );
-        return Err(Status::new(Code::EMSGSIZE, text));
+/// What a call keeps of its request's head. All of it is copied, because h2's own values keep the whole buffer that they were read into.
+struct Head {
+    path: String,
+    heading: Heading,
+    encoding: CompressType,
+    held: Option<HeldBytes>,
+}
+
+impl Head {
+    fn read(head: Parts, calls: &Calls) -> Result<Self, Status> {
+        let len = headers::request_size(&head.uri, &head.headers);
+        if len > HEADERS {
+            let text = format!(
+                "the request's headers have {len} bytes, and may have {HEADERS}: put large values into the message"
+            );
+            return Err(Status::new(Code::EMSGSIZE, text));
+        }
+        Ok(Self {
+            held: headers::hold(calls, &head.headers, len, 1)?,
+            path: head.uri.path().to_owned(),
+            heading: headers::heading("grpc", &head.headers)?,
+            encoding: messages::encoding(&head.headers)?,
+        })
     }
-    let no_method = || Status::unimplemented("the path must be /package.Service/Method");
-    let names = call::names(head.uri.path()).ok_or_else(no_method)?;
-    Ok((names, headers::heading("grpc", &head.headers)?, messages::encoding(&head.headers)?))
 }
 
 async fn route(
-    head: &Parts,
+    head: Parts,
     body: Inflow,
     answer: &mut Answer<'_>,
     visit: &Visit,
@@ -62,20 +74,26 @@ async fn route(
 ) -> Result<(), Status> {
     let calls = &visit.calls;
     let refuse = |status| calls.refuse(status);
-    let ((service, method), mut heading, encoding) = read_head(head).map_err(refuse)?;
+    let Head { path, mut heading, encoding, held } = Head::read(head, calls).map_err(refuse)?;
+    let no_method = || refuse(Status::unimplemented("the path must be /package.Service/Method"));
+    let (service, method) = call::names(&path).ok_or_else(no_method)?;
     heading.is_under_way = is_under_way;
     let deadline = heading.deadline;
     // The application's own services of these names come first.
     if service.starts_with("grpc.") && !health::is_served(&visit.server, service) {
         if service == health::SERVICE {
-            if method == health::LIST {
+            let method = health::Method::named(method)?;
+            if method == health::Method::List {
                 answer.out.unless_reset(pin!(calls.authenticate(&heading))).await?;
             }
-            return Box::pin(health::serve(method, Messages::questions(body, encoding), answer, &visit.server)).await;
+            // A client without credentials must not use up the server's memory for calls.
+            drop((path, heading, held));
+            let requests = Messages::questions(body, encoding, calls);
+            return Box::pin(health::serve(method, requests, answer, &visit.server)).await;
         }
         if let Some(schemas) = visit.reflection.as_ref().filter(|_| reflection::is_called(service, method)) {
             answer.out.unless_reset(pin!(calls.authenticate(&heading))).await?;
-            return Box::pin(schemas.serve(Messages::questions(body, encoding), answer, &visit.server)).await;
+            return Box::pin(schemas.serve(Messages::questions(body, encoding, calls), answer, &visit.server)).await;
         }
     }
     let accepting = async { Ok(calls.accept(service, method, heading).await) };

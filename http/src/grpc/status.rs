@@ -1,6 +1,9 @@
 //! A call's status as gRPC's trailers.
 
-use std::borrow::Cow;
+use std::{
+    borrow::Cow,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use hyper::{
     HeaderMap,
@@ -11,14 +14,19 @@ use ucrpc_rpc::{Code, Origin, Status};
 
 use crate::call::{
     codes::{ROWS, row},
-    headers::{ERROR_CODE, read_metadata, write_error},
+    headers::{self, ERROR_CODE, read_metadata, write_error},
 };
 
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The longest text of an error on the wire, bytes. Clients refuse trailers above 8 KiB, and lose the code with them.
+/// The longest text of an error on the wire, bytes.
 const MAX_TEXT: usize = 4 << 10;
+/// What remains of that text if the metadata alone is too long, for clients that have raised their limit.
+const SHORT_TEXT: usize = 256;
+/// The room for a response's metadata and an error's text, as HTTP/2 counts bytes. Clients on gRPC's C core refuse more than 8 KiB at
+/// random, and lose the code with them. The rest is for the protocol's own headers.
+const ROOM: usize = (8 << 10) - 256;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// gRPC's error codes. Most of them have a constructor in [`Status`]. This is for the five that have none:
@@ -108,25 +116,44 @@ impl GrpcCode {
     }
 }
 
+/// Adds the status to a call's other trailers. Its text gets the room that they leave.
 pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
     let Err(status) = result else {
+        if !trailers.is_empty() {
+            room_beside(trailers);
+        }
         trailers.insert(&STATUS, HeaderValue::from_static("0"));
         return;
     };
     trailers.insert(&STATUS, (GrpcCode::of(status) as u16).into());
-    if let Some(text) = escaped(status.message()) {
+    write_error(status, trailers);
+    let room = room_beside(trailers).map_or(SHORT_TEXT, |room| room.min(MAX_TEXT));
+    if let Some(text) = escaped(status.message(), room) {
         trailers.insert(&MESSAGE, text);
     }
-    write_error(status, trailers);
 }
 
-/// As many whole characters as fit.
-fn escaped(text: &str) -> Option<HeaderValue> {
+/// How many more bytes fit beside a response's headers or trailers. The first time that the process has too many, this logs it.
+pub(super) fn room_beside(metadata: &HeaderMap) -> Option<usize> {
+    static WARNED: AtomicBool = AtomicBool::new(false);
+    let bytes = headers::size(metadata);
+    if bytes > ROOM && !WARNED.swap(true, Ordering::Relaxed) {
+        ucrpc_transport::log!(
+            warn,
+            bytes,
+            "gRPC's clients may refuse a response with more than 8 KiB of metadata: put large values into the message"
+        );
+    }
+    ROOM.checked_sub(bytes)
+}
+
+/// As many whole characters as fit into `room` bytes.
+fn escaped(text: &str, room: usize) -> Option<HeaderValue> {
     let mut out = String::new();
     for letter in text.chars() {
         let before = out.len();
         out.extend(utf8_percent_encode(letter.encode_utf8(&mut [0; 4]), ESCAPED));
-        if out.len() > MAX_TEXT {
+        if out.len() > room {
             out.truncate(before);
             break;
         }

@@ -9,7 +9,7 @@ use hyper::{Request, Response, body::Incoming};
 use ucrpc_rpc::{Code, Status, server::Calls};
 
 use crate::{
-    call::keeping,
+    call::{headers, keeping},
     connections::{Phase, Place},
     json::Json,
 };
@@ -21,7 +21,12 @@ pub(super) async fn answer(request: Request<Incoming>, json: &Json, calls: &Call
     if place.begin(Phase::Receiving).is_none() {
         return json.turn_away(request.headers(), no_place(), calls);
     }
-    let response = json.answer(request.map(|body| pieces(body, place)), calls).await;
+    // A call has its headers, and their copy as metadata.
+    let response =
+        match headers::hold(calls, request.headers(), headers::request_size(request.uri(), request.headers()), 2) {
+            Ok(_held) => json.answer(request.map(|body| pieces(body, place)), calls).await,
+            Err(status) => json.turn_away(request.headers(), status, calls),
+        };
     response.map(|body| keeping(body, place.begin(Phase::Idle)))
 }
 

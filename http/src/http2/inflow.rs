@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use h2::RecvStream;
+use h2::{Reason, RecvStream};
 use hyper::HeaderMap;
 use ucrpc_rpc::{
     Status,
@@ -27,6 +27,9 @@ const CHUNK: usize = 4 << 10;
 
 /// The connection looks for readers that have fallen behind whenever h2 has read so much.
 const SWEEP_AFTER: usize = RATION / 4;
+/// With many streams it waits for this many bytes for each of them, so that idle streams do not make a byte cost more. Until then,
+/// the smallest frames take about 500 bytes for each stream in h2.
+const SWEEP_PER_STREAM: usize = 16;
 
 /// The streams that one connection receives.
 pub(crate) struct Inflows {
@@ -48,7 +51,8 @@ impl Inflows {
     }
 
     pub(crate) fn add(&self, stream: RecvStream) -> Inflow {
-        let state = State { stream: Ok(stream), backlog: VecDeque::new(), len: 0, has_caught_up: false };
+        let (backlog, reader, is_request) = (VecDeque::new(), Waker::noop().clone(), self.calls.is_some());
+        let state = State { stream: Ok(stream), backlog, len: 0, has_caught_up: false, reader, is_request };
         let (state, all) = (Arc::new(Mutex::new(state)), &mut self.streams.lock().all);
         if all.len() == all.capacity() {
             all.retain(|stream| stream.strong_count() > 0);
@@ -62,7 +66,7 @@ impl Inflows {
     pub(crate) fn sweep(&self, read: usize) {
         let Streams { all, unswept } = &mut *self.streams.lock();
         *unswept += read;
-        if *unswept >= SWEEP_AFTER {
+        if *unswept >= SWEEP_AFTER.max(SWEEP_PER_STREAM * all.len()) {
             *unswept = 0;
             all.retain(|stream| stream.upgrade().map(|stream| stream.lock().sweep(self.calls.as_ref())).is_some());
         }
@@ -93,6 +97,9 @@ struct State {
     len: usize,
     /// True if the reader has found nothing to read since the last sweep. Such a reader is spared the copy.
     has_caught_up: bool,
+    /// Who has last waited for a piece.
+    reader: Waker,
+    is_request: bool,
 }
 
 impl State {
@@ -104,9 +111,14 @@ impl State {
         } else {
             let Poll::Ready(piece) = stream.poll_data(cx) else {
                 self.has_caught_up = true;
+                self.reader.clone_from(cx.waker());
                 return Poll::Pending;
             };
-            let Some(piece) = piece.transpose().map_err(broken)? else { return Poll::Ready(Ok(None)) };
+            let failed = if self.is_request { broken_request } else { broken };
+            let Some(piece) = piece.transpose().map_err(failed)? else {
+                self.drop_trailers();
+                return Poll::Ready(Ok(None));
+            };
             piece
         };
         stream.flow_control().release_capacity(piece.len()).map_err(broken)?;
@@ -123,6 +135,14 @@ impl State {
                 self.discard();
                 self.stream = Err(status);
             }
+        }
+        self.drop_trailers();
+    }
+
+    /// Nobody reads the trailers of a request, and h2 would keep them until its call ends.
+    fn drop_trailers(&mut self) {
+        if let (Ok(stream), true) = (&mut self.stream, self.is_request) {
+            drop(stream.poll_trailers(&mut Context::from_waker(&self.reader)));
         }
     }
 
@@ -165,8 +185,32 @@ impl State {
     }
 }
 
+/// A client that resets its request has given up, whichever reason it names.
+fn broken_request(error: h2::Error) -> Status {
+    broken(if error.is_reset() && error.is_remote() { Reason::CANCEL.into() } else { error })
+}
+
 impl Drop for State {
     fn drop(&mut self) {
         self.discard();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sweep_visits_no_more_streams_than_the_bytes_have_paid_for() {
+        for (streams, rations) in [(256, 1), (25_600, 100)] {
+            let inflows = Inflows::new(None);
+            // A sweep removes these, because their calls have ended.
+            inflows.streams.lock().all = std::iter::repeat_with(Weak::new).take(streams).collect();
+            let swept = (1..).find(|_| {
+                inflows.sweep(SWEEP_AFTER);
+                inflows.streams.lock().all.is_empty()
+            });
+            assert_eq!(swept, Some(rations));
+        }
     }
 }

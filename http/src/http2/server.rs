@@ -220,13 +220,17 @@ async fn answer(request: Request<Inflow>, respond: SendResponse<Bytes>, visit: &
 }
 
 /// Answers as HTTP/1 would: with a page, or a call with JSON.
-async fn answer_plainly(mut request: Request<Inflow>, mut out: Responder, visit: &Arc<Visit>) -> Result<(), Status> {
-    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
-    if call::headers::size(path, request.headers()) > HEADERS {
-        let mut head = Response::new(());
-        *head.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-        return out.begin(head, true).map(drop);
+async fn answer_plainly(request: Request<Inflow>, mut out: Responder, visit: &Arc<Visit>) -> Result<(), Status> {
+    let size = call::headers::request_size(request.uri(), request.headers());
+    if size > HEADERS {
+        return refuse(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, out);
     }
+    // A call has its headers, and their copy as metadata.
+    let Ok(held) = call::headers::hold(&visit.calls, request.headers(), size, 2) else {
+        visit.calls.refuse(Code::ELIMIT.into());
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, out);
+    };
+    let mut request = detached(request)?;
     if let Some(host) = request.uri().authority().and_then(|host| host.as_str().parse().ok()) {
         request.headers_mut().insert(header::HOST, host);
     }
@@ -237,6 +241,7 @@ async fn answer_plainly(mut request: Request<Inflow>, mut out: Responder, visit:
         let (head, body) = request.into_parts();
         let mut body = pin!(futures_util::stream::unfold(body, pieces).fuse());
         let response = page_or_json(Request::from_parts(head, &mut body), &visit).await;
+        drop(held);
         // An earlier answer would end with a reset, and curl 7 would show that instead of the answer.
         let rest = body.try_for_each(|_| std::future::ready(Ok(())));
         let _ = visit.calls.within(Deadline::after(Instant::now(), REST), rest).await;
@@ -246,6 +251,20 @@ async fn answer_plainly(mut request: Request<Inflow>, mut out: Responder, visit:
     let is_empty = is_head || body.is_empty();
     let stream = out.begin(Response::from_parts(head, ()), is_empty)?;
     if is_empty { Ok(()) } else { stream.send_data(body, true).map_err(broken) }
+}
+
+fn refuse(status: StatusCode, mut out: Responder) -> Result<(), Status> {
+    let mut head = Response::new(());
+    *head.status_mut() = status;
+    out.begin(head, true).map(drop)
+}
+
+/// Copies a request's head, because h2's own values keep the whole buffer that they were read into.
+fn detached(request: Request<Inflow>) -> Result<Request<Inflow>, Status> {
+    let (head, body) = request.into_parts();
+    let copy = Request::builder().method(&head.method).uri(head.uri.to_string());
+    let copy = head.headers.iter().fold(copy, |copy, (name, value)| copy.header(name.as_str(), value.as_bytes()));
+    copy.body(body).map_err(|error| Status::new(Code::EREQUEST, error.to_string()))
 }
 
 async fn page_or_json<B>(request: Request<B>, visit: &Visit) -> Result<Response<Bytes>, Status>

@@ -8,12 +8,14 @@ use std::{
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tokio::sync::oneshot;
-use ucrpc_json::{Dialect, Layout, Parsed};
+use ucrpc_json::{Dialect, Layout};
 use ucrpc_rpc::{
     Code, Service, Status,
     server::{Monitor, NewCall},
 };
 use ucrpc_transport::__private::Mutex;
+
+use super::LENIENT;
 
 /// A message up to this length is converted in place, in about a millisecond.
 const IN_PLACE: usize = 32 << 10;
@@ -63,11 +65,12 @@ pub(super) struct Converter {
 }
 
 impl Converter {
-    pub(super) async fn request(&self, json: Bytes) -> Result<Parsed, Status> {
+    pub(super) async fn request(&self, json: Bytes) -> Result<Bytes, Status> {
         self.run(json, |this, json| {
             let schema = this.method.input();
-            ucrpc_json::read(json, &schema, this.others(), this.dialect).map_err(|error| {
-                Status::new(Code::EREQUEST, format!("the body is not JSON for {}: {error}", schema.full_name()))
+            ucrpc_json::read(json, &schema, this.others(), this.dialect).map(Bytes::from).map_err(|error| {
+                let remedy = if error.is_ignorable() && this.dialect == Dialect::Brpc { LENIENT } else { "" };
+                Status::new(Code::EREQUEST, format!("the body is not JSON for {}: {error}{remedy}", schema.full_name()))
             })
         })
         .await

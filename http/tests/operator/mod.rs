@@ -58,7 +58,7 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         let (dispatcher, lock) =
             (Dispatcher::spawn(DispatcherConfig::default().wait(wait)).unwrap(), Arc::new(Mutex::new(())));
         let server = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").on(&dispatcher);
-        let server = server.protocol(Http::new()).measure_latency(true).start().unwrap();
+        let server = server.protocol(Http::new().pages(true)).measure_latency(true).start().unwrap();
         let calling = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
         let [slow, fast] = ["tcp", scheme].map(|scheme| channel(&server, scheme, &calling));
         let monitor = server.monitor();
@@ -173,7 +173,7 @@ fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
     let (backend, port) = (start(), testkit::ports::free_port());
     let name = format!("list://{},tcp://127.0.0.1:{port}", backend.address());
     let channel = Channel::cluster(name).connect_lazy().unwrap();
-    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let server = builder().protocol(Http::new().pages(true).channel("store", &channel)).start().unwrap();
     let mut page = String::new();
     SOON.blocking("the page shows it", || {
         let _ = say(&channel, "hello");
@@ -188,7 +188,7 @@ fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
 fn a_server_that_answers_only_with_errors_stands_out() {
     let (good, wrong) = (start(), Server::builder().listen("auto://127.0.0.1:0").start().unwrap());
     let channel = Channel::cluster(format!("list://{},{}", good.address(), wrong.address())).connect_lazy().unwrap();
-    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let server = builder().protocol(Http::new().pages(true).channel("store", &channel)).start().unwrap();
     SOON.blocking("the page shows it", || {
         (0..20).for_each(|_| drop(say(&channel, "hello")));
         html(&server, "/servers").contains("<p class=\"trouble\">store: 1 of 2 servers failing</p>")
@@ -200,7 +200,7 @@ fn a_server_whose_process_stands_still_stands_out() {
     let (own, lock) = (Dispatcher::spawn(DispatcherConfig::default()).unwrap(), Arc::new(Mutex::new(())));
     let backend = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").on(&own).start().unwrap();
     let channel = Channel::cluster(format!("list://{}", backend.address())).connect_lazy().unwrap();
-    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let server = builder().protocol(Http::new().pages(true).channel("store", &channel)).start().unwrap();
     say(&channel, "hello").unwrap();
     let held = lock.lock().unwrap();
     thread::scope(|scope| {
@@ -224,7 +224,7 @@ fn clients_on_plain_tcp_share_one_explanation() {
 
 #[test]
 fn the_busiest_client_comes_first_with_its_name_and_process() {
-    let server = builder().authenticate(|token| Ok(token.to_vec())).protocol(Http::new());
+    let server = builder().authenticate(|token| Ok(token.to_vec())).protocol(Http::new().pages(true));
     let server = server.name_clients(|token: &Vec<u8>| String::from_utf8_lossy(token).into_owned()).start().unwrap();
     let _clients = [("calm", 1), ("busy\x1b[2J", 50)].map(|(name, calls)| {
         let channel = Channel::builder(server.address()).credentials(name).connect_lazy().unwrap();
@@ -255,7 +255,7 @@ fn a_program_adds_its_own_metrics() {
     let registry = prometheus::Registry::new();
     let orders = prometheus::IntCounter::new("shop_orders_total", "Orders that were placed.").unwrap();
     registry.register(Box::new(orders.clone())).unwrap();
-    let http = Http::new().metrics(|text| *text = "without_a_newline 1".to_owned()).metrics(|text| {
+    let http = Http::new().pages(true).metrics(|text| *text = "without_a_newline 1".to_owned()).metrics(|text| {
         text.push_str("half a line");
         panic!("as asked");
     });

@@ -33,7 +33,7 @@ impl TlsServer {
         Authority::new("other").issue(&[]).write(path, "foreign");
         let [certificate, key] = ca.issue(&[]).write(path, "server");
         let tls = Tls::from_files(certificate, key).unwrap().trust(ca.write(path)).unwrap();
-        Self { server: builder().protocol(Http::new()).tls(tls).start().unwrap(), folder }
+        Self { server: builder().protocol(Http::new().pages(true)).tls(tls).start().unwrap(), folder }
     }
 
     /// Runs a command in the folder. Returns whether it succeeded, and all that it printed.

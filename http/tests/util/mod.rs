@@ -47,7 +47,7 @@ pub(crate) fn builder() -> ServerBuilder {
 }
 
 pub(crate) fn start() -> Server {
-    builder().protocol(Http::new()).measure_latency(true).start().unwrap()
+    builder().protocol(Http::new().pages(true)).measure_latency(true).start().unwrap()
 }
 
 pub(crate) fn socket_address(server: &Server) -> SocketAddr {

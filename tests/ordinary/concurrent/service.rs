@@ -175,8 +175,10 @@ impl PoolServer {
     pub async fn with(over: &Over, settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Self {
         let state = Arc::<State>::default();
         let server = Server::builder().service(EchoServer::new(Service(state.clone())));
-        let server =
-            settings((over.server)(server).protocol(Http::new().grpc(true))).listen(over.listen).start().unwrap();
+        let server = settings((over.server)(server).protocol(Http::new().pages(true).grpc(true)))
+            .listen(over.listen)
+            .start()
+            .unwrap();
         let client = connect(&server).await;
         client.caller().connected().await.unwrap();
         assert_eq!(client.caller().transports(), [over.transport]);

@@ -165,7 +165,7 @@ pub async fn main() {
     let config = DispatcherConfig::default().pool(PoolConfig::default().receive_quota(QUOTA as u64));
     let (dispatcher, signal) = (Dispatcher::spawn(config).expect("a dispatcher"), Arc::new(watch::Sender::new(())));
     let server = Server::builder().service(EchoServer::new(Mirror(signal.clone()))).on(dispatcher.clone());
-    let server = server.protocol(Http::new()).transport(ListenConfig::default().connection(connection()));
+    let server = server.protocol(Http::new().pages(true)).transport(ListenConfig::default().connection(connection()));
     let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
     println!("listening on {}", server.address());
 

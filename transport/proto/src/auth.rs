@@ -68,6 +68,33 @@ impl fmt::Debug for Transcript {
     }
 }
 
+/// The MAC with which a client shows that it has the cluster key, over any transport. It fits only one hello and one nonce of the server.
+pub struct KeyProof(Hmac<Sha256>);
+
+impl KeyProof {
+    /// `hello` is the client's encoded hello, and `nonce` comes from the server's demand.
+    pub fn new(key: &ClusterKey, hello: &[u8], nonce: &[u8; LEN]) -> Self {
+        Self(key.mac().chain_update(b"ucrpc key proof").chain_update(nonce).chain_update(hello))
+    }
+
+    /// What the client sends.
+    pub fn into_bytes(self) -> [u8; LEN] {
+        self.0.finalize().into_bytes().into()
+    }
+
+    /// Returns true if the client has sent the right bytes. The comparison takes constant time.
+    #[must_use]
+    pub fn verify(self, bytes: &[u8; LEN]) -> bool {
+        self.0.verify(bytes.into()).is_ok()
+    }
+}
+
+impl fmt::Debug for KeyProof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("KeyProof")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,6 +125,16 @@ mod tests {
             assert!(!Transcript::new(&ours, b"hello").verify(&changed), "byte {at}");
         }
         assert!(!Transcript::new(&ours, b"hello").verify(&bytes[..LEN - 1]));
+    }
+
+    #[test]
+    fn a_proof_of_the_key_fits_one_key_hello_and_nonce() {
+        let proof = |byte, hello, nonce| KeyProof::new(&key(byte), hello, &[nonce; LEN]);
+        let bytes = proof(1, b"hello", 7).into_bytes();
+        assert!(proof(1, b"hello", 7).verify(&bytes));
+        for other in [proof(2, b"hello", 7), proof(1, b"hellO", 7), proof(1, b"hello", 8)] {
+            assert!(!other.verify(&bytes));
+        }
     }
 
     #[test]

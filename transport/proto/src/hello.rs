@@ -256,6 +256,10 @@ pub enum Message {
     ShmInvite([u8; INVITE]),
     /// Type 12. The first message of each side on that socket, if they have a TLS session: a secret of that session.
     Proof([u8; key::LEN]),
+    /// Type 15. A server that admits only holders of the cluster key answers a hello with this nonce first.
+    KeyDemand([u8; key::LEN]),
+    /// Type 16. The client's answer: see [`crate::auth::KeyProof`].
+    KeyProof([u8; key::LEN]),
 }
 
 /// The result of decoding.

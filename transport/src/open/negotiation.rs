@@ -6,6 +6,7 @@
 //! side may give UCX up with a Fallback message, which the other side answers with its own. A side that has both sent
 //! and received a Fallback is open over TCP, on the same socket.
 
+mod admit;
 mod answer;
 mod belong;
 mod detect;
@@ -64,6 +65,8 @@ pub(super) struct Negotiation {
 pub(super) enum Stage {
     /// Waiting for the peer's first message: an answer when dialling; a hello, or another protocol, when accepting.
     Greeting,
+    /// The accepting side admits only holders of the cluster key, and waits for the client's proof.
+    Demanded(Box<admit::Demanded>),
     /// The accepting side has invited the client to shared memory, and waits until it has moved there or declines.
     Invited(Invited),
     /// Both sides have agreed on shared memory, and the accepting side waits for the client's.

@@ -10,8 +10,9 @@ use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
 use ucrpc_transport::__private::Mutex;
 
-/// How many streams h2 may hold without having written their headers.
-const UNOPENED: usize = 64;
+/// How many streams h2 may hold without having written their headers. If their calls end, h2 later opens and resets them all in one
+/// write. A server that uses h2, such as tonic's, ends the connection when it finds more than 20 of those.
+const UNOPENED: usize = 16;
 
 /// Counts a stream towards [`UNOPENED`] until it is dropped.
 pub(super) struct Permit {

@@ -1,7 +1,6 @@
 //! One call of a channel, on its stream. Dropping it cancels the call.
 
 use std::{
-    convert::identity,
     future::poll_fn,
     pin::pin,
     sync::{
@@ -95,7 +94,7 @@ impl Call {
         }
     }
 
-    /// Waits until `attempt` has a stream. If its connection ends first, this begins another attempt.
+    /// Waits until `attempt` has a stream. If its connection ends first, the call waits on the next one, and that attempt does not count.
     async fn sent<T: Send + 'static>(
         &self,
         mut attempt: Submitted<T>,
@@ -106,9 +105,11 @@ impl Call {
             let Attempt { awaited, inflows, traffic, open } = attempt;
             match awaited.done().await {
                 Ok((awaited, stream)) => return Ok((Attempt { awaited, inflows, traffic, open }, stream)),
-                Err(_) if stats.attempts < ATTEMPTS => attempt = self.submit(stats, on_stream).await?,
+                // The calls ahead of this one have each used an attempt, so a server that refuses all of them ends the loop.
+                Err(status) if matches!(status.code(), Code::ELOGOFF | Code::EFAILEDSOCKET) => stats.attempts -= 1,
                 Err(status) => return Err(status),
             }
+            attempt = self.submit(stats, on_stream).await?;
         }
     }
 
@@ -122,7 +123,7 @@ impl Call {
     ) -> Option<Outflow> {
         let has_response = AtomicBool::new(false);
         let failure = loop {
-            let (sent, stream) = match self.sent(attempt, &mut stats, &identity).await {
+            let (sent, stream) = match self.sent(attempt, &mut stats, &Outflow::for_upload).await {
                 Ok(sent) => sent,
                 Err(status) => break status,
             };
@@ -145,7 +146,7 @@ impl Call {
             if !(may_repeat(&status, &stats) && upload.can_repeat()) {
                 break status;
             }
-            match self.submit(&mut stats, &identity).await {
+            match self.submit(&mut stats, &Outflow::for_upload).await {
                 Ok(next) => attempt = next,
                 Err(status) => break status,
             }
@@ -219,7 +220,7 @@ impl Exchange {
             max_message,
         };
         if let Some(requests) = requests {
-            let (first, upload) = (call.submit(stats, &identity).await?, Upload::new(requests, is_gzip));
+            let (first, upload) = (call.submit(stats, &Outflow::for_upload).await?, Upload::new(requests, is_gzip));
             let ((give, head), (keep, kept)) = (oneshot::channel(), oneshot::channel());
             (exchange.state, exchange.attempts) = (State::Sent(head), stats.attempts);
             (exchange.failure, exchange.sending) = (Some(upload.failure.clone()), Some(Sending::InTask(kept)));

@@ -44,6 +44,8 @@ pub(super) struct Outflow {
     /// The last piece of each message holds a clone while h2 has it.
     unsent: Arc<()>,
     is_finished: bool,
+    /// The reason of the reset, if the call ends before all its requests have left.
+    reset: Reason,
 }
 
 /// Keeps an [`Outflow`] until its call ends.
@@ -85,7 +87,15 @@ impl Outflow {
             .try_insert(header::TE, trailers)
             .map_err(|_| Status::invalid_argument("too much metadata"))?;
         let (response, stream) = requests.send_request(head, false).map_err(broken)?;
-        Ok((response, Self { stream, headers, has_had_room: false, unsent: Arc::default(), is_finished: false }))
+        let (unsent, reset) = (Arc::default(), Reason::CANCEL);
+        Ok((response, Self { stream, headers, has_had_room: false, unsent, is_finished: false, reset }))
+    }
+
+    /// Prepares for a stream of requests. tonic's handlers take `CANCEL` for the regular end of such a stream, and would accept half
+    /// an upload, so one that breaks off gets another reason.
+    pub(super) fn for_upload(mut self) -> Self {
+        self.reset = Reason::INTERNAL_ERROR;
+        self
     }
 
     /// Sends the only message of a call, whether or not the caller is polled. If that fails, the response says why.
@@ -136,7 +146,7 @@ impl Drop for Outflow {
         let is_open = self.has_had_room || self.headers.strong_count() == 0;
         // Without a reset, a server might wait for the rest of the requests, as long as the caller keeps the response.
         if !self.is_finished || (is_open && Arc::strong_count(&self.unsent) > 1) {
-            self.stream.send_reset(Reason::CANCEL);
+            self.stream.send_reset(self.reset);
         }
     }
 }

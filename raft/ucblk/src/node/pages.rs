@@ -29,7 +29,7 @@ pub(super) struct Pages {
 impl Pages {
     /// Without a token, whoever can connect gets them.
     pub(super) fn new(token: Option<Bytes>, metrics: impl Fn(&mut String) + Send + 'static) -> Self {
-        let http = Http::new().max_connections(MAX_CONNECTIONS).metrics(metrics);
+        let http = Http::new().pages(true).max_connections(MAX_CONNECTIONS).metrics(metrics);
         Self { http, token }
     }
 }

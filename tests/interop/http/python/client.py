@@ -98,6 +98,10 @@ class Calls(Case):
         error = self.fails(StatusCode.NOT_FOUND, echo, Note(fail=5), metadata=sent)
         self.assertEqual(dict(error.trailing_metadata()), {**dict(sent), "x-bd-error-code": "2"})
 
+    def test_a_long_error_with_details_keeps_its_code(self):
+        for _ in range(30):
+            self.fails(StatusCode.NOT_FOUND, echo, Note(fail=5, payload=b"x" * 4500), metadata=[("echo-bin", b"x" * 4500)])
+
     def test_trailers(self):
         sent = [("trail-bin", b"\x0a\x0b")]
         _, unary = echo.with_call(HELLO, metadata=sent)

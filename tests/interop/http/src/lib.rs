@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 pub use self::{
     api::Note,
-    with_tonic::{TonicClient, serve_with_tonic, tonic_client},
+    with_tonic::{TonicClient, serve_as, serve_with_tonic, tonic_client},
 };
 
 pub mod api {

@@ -29,12 +29,17 @@ pub fn tonic_client(address: SocketAddr) -> TonicClient {
 
 /// Serves in a task of the current runtime.
 pub fn serve_with_tonic(max_frame: Option<u32>) -> SocketAddr {
+    serve_as(Server::builder().max_frame_size(max_frame))
+}
+
+/// As [`serve_with_tonic`], with the settings of `server` apart from its windows.
+pub fn serve_as(server: Server) -> SocketAddr {
     let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).expect("a port").with_nodelay(Some(true));
     let address = incoming.local_addr().expect("bound");
     let service = api::mirror_server::MirrorServer::new(Mirror::default()).max_decoding_message_size(64 << 20);
-    let server = Server::builder().initial_stream_window_size(MIB).initial_connection_window_size(4 * MIB);
+    let server = server.initial_stream_window_size(MIB).initial_connection_window_size(4 * MIB);
     let service = service.accept_compressed(Gzip).send_compressed(Gzip);
-    tokio::spawn(server.max_frame_size(max_frame).serve_with_incoming(service, incoming));
+    tokio::spawn(server.serve_with_incoming(service, incoming));
     address
 }
 

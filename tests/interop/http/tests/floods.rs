@@ -14,7 +14,7 @@ use frames::*;
 use futures_util::future::join_all;
 use peak_alloc::PeakAlloc;
 use testkit::{scale::scaled, wait::until};
-use ucrpc::{Code, Server, Streaming};
+use ucrpc::{Code, Server, ServerBuilder, Streaming};
 use ucrpc_http::{GrpcChannel, Http};
 use ucrpc_http_interop::{
     Mirror, Note,
@@ -27,9 +27,13 @@ static HEAP: PeakAlloc = PeakAlloc;
 
 /// Runs a flood next to a server, and asserts that the heap grows by less than so many MiB.
 fn bounded(mebibytes: usize, flood: impl FnOnce(SocketAddr)) {
+    bounded_at(Server::builder(), mebibytes, flood);
+}
+
+fn bounded_at(builder: ServerBuilder, mebibytes: usize, flood: impl FnOnce(SocketAddr)) {
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let builder = Server::builder().service(MirrorServer::new(Mirror::default())).protocol(Http::new().grpc(true));
+    let builder = builder.service(MirrorServer::new(Mirror::default())).protocol(Http::new().grpc(true).json(true));
     let server = builder.listen("tcp://127.0.0.1:0").start().unwrap();
     let address = server.address().host_port().unwrap().literal().unwrap();
     let other = MirrorClient::new(GrpcChannel::builder(address).timeout(None).connect_lazy().unwrap());
@@ -106,6 +110,57 @@ fn headers_without_an_end() {
         let _ = (0..4000).try_for_each(|_| (&client.0).write_all(&more));
         assert!(client.next_error().ends_with(b"too_many_continuations"));
     });
+}
+
+/// `count` headers of the fewest bytes, as HPACK writes them.
+fn short_headers(count: usize) -> Vec<u8> {
+    b"\x00\x01k\x01v".repeat(count)
+}
+
+/// Opens 256 calls, and waits until the server has read them. `frames` gets the number of each stream.
+fn with_calls(address: SocketAddr, frames: impl Fn(u32) -> Vec<u8>) -> Peer {
+    let client = Peer::connect(address);
+    (0..256).for_each(|n| client.send(&frames(2 * n + 1)));
+    // The server may answer the first ping before the calls have had their turn.
+    client.sync();
+    client.sync();
+    client
+}
+
+#[test]
+fn calls_with_many_headers_and_no_message() {
+    let watch = b"\x83\x86\x04\x1c/grpc.health.v1.Health/Watch\x0f\x10\x10application/grpc".to_vec();
+    for fields in [fields("Echo"), fields("Join"), watch, b"\x83\x86\x04\x0c/Mirror/Echo".to_vec()] {
+        bounded_at(Server::builder().max_running_bytes(2 << 20), 10, |address| {
+            let block = [fields, short_headers(400)].concat();
+            drop([(); 2].map(|()| with_calls(address, |stream| frame(HEADERS, END_HEADERS, stream, &block))));
+        });
+    }
+}
+
+#[test]
+fn running_calls_with_many_trailers() {
+    for method in ["Echo", "Join"] {
+        bounded(8, |address| {
+            let (hang, trailers) = (framed(&Note { hang: true, ..Note::default() }), short_headers(1000));
+            with_calls(address, |stream| {
+                let trailers = frame(HEADERS, END_HEADERS | END_STREAM, stream, &trailers);
+                [call(stream, method), frame(DATA, 0, stream, &hang), trailers].concat()
+            });
+        });
+    }
+}
+
+/// A header's value is a part of the buffer that h2 has read its frame into.
+#[test]
+fn short_headers_behind_long_frames() {
+    const UNKNOWN: u8 = 0xf0;
+    for fields in [fields("Echo"), b"\x83\x86\x04\x0c/Mirror/Echo".to_vec()] {
+        bounded(8, |address| {
+            let (long, block) = (frame(UNKNOWN, 0, 0, &[0; 100_000]), [fields, short_headers(1)].concat());
+            with_calls(address, |stream| [&long[..], &frame(HEADERS, END_HEADERS, stream, &block)].concat());
+        });
+    }
 }
 
 /// An honest server in Go does this to a caller that reads late. So all messages must arrive.

@@ -80,6 +80,8 @@ pub fn encode(message: &Message) -> Vec<u8> {
         Message::Response(_) => 10,
         Message::ShmInvite(_) => 11,
         Message::Proof(_) => 12,
+        Message::KeyDemand(_) => 15,
+        Message::KeyProof(_) => 16,
     });
     match message {
         Message::ClientHello(hello) => out.client_hello(hello),
@@ -95,7 +97,9 @@ pub fn encode(message: &Message) -> Vec<u8> {
             out.ucx(ucx);
         }
         Message::ShmInvite(name) => out.field(field::INVITE, &[name]),
-        Message::Proof(secret) => out.field(field::PROOF, &[secret]),
+        Message::Proof(bytes) | Message::KeyDemand(bytes) | Message::KeyProof(bytes) => {
+            out.field(field::PROOF, &[bytes])
+        }
     }
     out.finish()
 }
@@ -242,7 +246,7 @@ impl Writer {
 /// # Errors
 /// See [`HelloError`]. Allocates memory only for the message's own fields.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
-    let (message_type, fields, total) = match envelope(bytes, |kind| matches!(kind, 1..=5 | 7..=12))? {
+    let (message_type, fields, total) = match envelope(bytes, |kind| matches!(kind, 1..=5 | 7..=12 | 15 | 16))? {
         Envelope::NeedMore(len) => return Ok(Decoded::NeedMore(len)),
         Envelope::Whole(message_type, fields) => (message_type, Fields::parse(fields)?, ENVELOPE + fields.len()),
     };
@@ -262,6 +266,8 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
         8 => Message::Pong(u64::from_le_bytes(fields.array(field::ID)?)),
         9 => Message::Challenge(fields.challenge()?),
         12 => Message::Proof(fields.array(field::PROOF)?),
+        15 => Message::KeyDemand(fields.array(field::PROOF)?),
+        16 => Message::KeyProof(fields.array(field::PROOF)?),
         11 => Message::ShmInvite(fields.array(field::INVITE)?),
         _ => Message::Response(Response {
             ucx: fields.ucx()?.ok_or(HelloError::Missing(field::UCX))?,

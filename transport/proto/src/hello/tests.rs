@@ -253,6 +253,8 @@ fn messages() -> impl Strategy<Value = Message> {
         any::<u64>().prop_map(Message::Pong),
         any::<[u8; INVITE]>().prop_map(Message::ShmInvite),
         any::<[u8; key::LEN]>().prop_map(Message::Proof),
+        any::<[u8; key::LEN]>().prop_map(Message::KeyDemand),
+        any::<[u8; key::LEN]>().prop_map(Message::KeyProof),
     ]
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Buf;
 
-use super::{Agreed, Negotiation, Next};
+use super::{Agreed, Negotiation, Next, admit};
 use crate::{
     Error, ErrorKind, Result,
     framing::{Detect, Framer},
@@ -106,11 +106,14 @@ impl Negotiation {
     fn detect(&self, cx: &Cx<'_>) -> Result<Option<Detected>> {
         let first = &self.socket.inbox[..self.socket.inbox.len().min(MAX_DETECT)];
         let shared = first.len().min(MAGIC.len());
-        if self.is_plain(cx, first) {
+        if !cx.core.config.needs_key && self.is_plain(cx, first) {
             return Ok(Some(Detected::Foreign(None)));
         }
         if first[..shared] == MAGIC[..shared] {
             return Ok((shared == MAGIC.len()).then_some(Detected::Native));
+        }
+        if cx.core.config.needs_key {
+            return Err(admit::refuse_plain());
         }
         let unknown = || {
             if first.starts_with(&CLIENT_HELLO) {

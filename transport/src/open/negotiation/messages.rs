@@ -22,7 +22,7 @@ impl Negotiation {
     pub(crate) fn greet(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         let framer = cx.core.config.framers.first().cloned();
         let is_foreign = if cx.core.config.byte_stream { self.gives_socket(cx) } else { framer.is_some() };
-        if is_foreign && cx.setup.policy == Policy::TcpOnly && !self.shares_memory(cx) {
+        if is_foreign && cx.setup.policy == Policy::TcpOnly && !self.shares_memory(cx) && !cx.core.config.needs_key {
             return Ok(Next::foreign(framer));
         }
         if self.may_be_invited(cx) {
@@ -107,7 +107,12 @@ impl Negotiation {
             (_, S::Greeting, M::Proof(proof)) if self.is_invited(cx) && self.proven.is_none() => {
                 self.on_session_proof(cx, &proof)
             }
+            (Accept, S::Greeting, M::ClientHello(hello)) if cx.core.config.needs_key => {
+                self.demand_key(cx, hello, bytes)
+            }
             (Accept, S::Greeting, M::ClientHello(hello)) => self.on_hello(cx, &hello, bytes),
+            (Accept, S::Demanded(demanded), M::KeyProof(proof)) => self.on_key_proof(cx, *demanded, &proof),
+            (Dial, S::Greeting, M::KeyDemand(nonce)) if cx.core.config.byte_stream => self.on_key_demand(cx, &nonce),
             (Accept, S::Invited(invited), M::Fallback(fallback)) => self.on_declined(cx, invited, &fallback),
             (Accept, S::Challenged(mut challenged), M::Response(response)) => {
                 if !challenged.transcript.verify(bytes) {
@@ -200,7 +205,8 @@ fn unexpected(message: &Message) -> Error {
         Message::Challenge(_) => "challenge",
         Message::Response(_) => "response",
         Message::ShmInvite(_) => "invite",
-        Message::Proof(_) => "proof",
+        Message::Proof(_) | Message::KeyProof(_) => "proof",
+        Message::KeyDemand(_) => "demand for the key",
     };
     Error::new(ErrorKind::Protocol, format!("unexpected {name} in the handshake"))
 }

@@ -94,6 +94,7 @@ impl Opening {
             (_, Some(Stage::Challenged(_) | Stage::Shown(_))) => "waiting for the peer to start ucx",
             (_, Some(Stage::Proving(_) | Stage::FallingBack { .. })) => "testing the path over ucx",
             (_, Some(Stage::Rails(_))) => "looking for an rdma path that works",
+            (_, Some(Stage::Demanded(_))) => "waiting for the client to prove the cluster key",
             (_, Some(Stage::Greeting)) if self.setup.role == Role::Accept => "waiting for the client's first message",
             (_, Some(Stage::Greeting) | None) => "waiting for an answer to the hello",
         }

@@ -1,4 +1,4 @@
-//! Calls with JSON on plain sockets: the limits of HTTP/1, what is counted, and what is tolerated.
+//! Calls with JSON on plain sockets: the limits of HTTP/1, what is counted, and what is refused.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -65,7 +65,7 @@ pub(crate) fn ask(address: SocketAddr, line: &str, body: &str) -> Answer {
 fn serve(http: Http) -> (Server, SocketAddr) {
     let server = Server::builder().service(MirrorServer::new(Mirror::default()));
     let server = server.service(EchoServiceServer::new(Mirror::default())).measure_latency(true);
-    start(server.protocol(http.grpc(true).json(true).allow_origin("https://ui.test")))
+    start(server.protocol(http.pages(true).grpc(true).json(true).allow_origin("https://ui.test")))
 }
 
 const ECHO: &str = "POST /Mirror/Echo";
@@ -194,15 +194,39 @@ fn each_failed_call_is_counted_once() {
 }
 
 #[test]
-fn doubtful_requests_work_and_get_a_warning() {
+fn no_call_runs_with_other_arguments_than_were_written_unless_the_server_is_lenient() {
+    let ((server, strict), (_server, lenient)) = (serve(Http::new()), serve(Http::new().lenient_json(true)));
+    for (line, body, fault, meaning) in [
+        (ECHO, r#"{"count":1,"count":2}"#, "count is given twice", r#"{"count":2}"#),
+        (ECHO, r#"{"Count":1}"#, "there is no field Count", "{}"),
+        ("POST /Mirror/Echo?count=1", "", "the URL has a query", "{}"),
+        ("POST /Mirror/Echo?count=1\r\nContent-Type: application/proto", "", "the URL has a query", ""),
+    ] {
+        let Answer { status, body: text, .. } = ask(strict, line, body);
+        assert!(status == 400 && text.contains(fault) && text.contains("lenient_json"), "{line} {body}: {text}");
+        let answer = ask(lenient, line, body);
+        assert_eq!((answer.status, &*answer.body), (200, meaning));
+    }
+    assert_eq!(server.stats().started, 0);
+    let answer = ask(strict, "POST /Mirror/Echo\r\nContent-Type: application/protobuf", r#"{"count":1}"#);
+    assert!(answer.status == 400 && answer.body.contains("as application/json"), "{answer:?}");
+}
+
+#[test]
+fn a_request_may_have_hundreds_of_headers_and_they_count() {
+    let many = |count| (0..count).fold(ECHO.to_owned(), |line, number| format!("{line}\r\nk{number}: v"));
+    let (_server, at) = serve(Http::new());
+    assert_eq!([500, 520].map(|count| ask(at, &many(count), "{}").status), [200, 431]);
+    let (_server, at) = start(builder().max_running_bytes(100_000));
+    assert_eq!([10, 500].map(|count| ask(at, &many(count), "{}").status), [200, 503]);
+}
+
+#[test]
+fn the_content_type_and_the_origin_shape_the_response() {
     let (_server, at) = serve(Http::new());
     let typed = "POST /Mirror/Echo\r\nContent-Type: application/protobuf";
     for (line, body, returned, header) in [
-        (ECHO, r#"{"count":1,"count":2}"#, r#"{"count":2}"#, "warning: 299 - \"count is given twice\""),
-        ("POST /Mirror/Echo?count=1", "", "{}", "warning: 299 - \"the query is ignored"),
-        (typed, r#"{"count":1}"#, r#"{"count":1}"#, "warning: 299 - \"the body was read as JSON"),
-        (typed, "", "{}", "content-type: application/json"),
-        (&format!("{typed}\r\nAccept: application/protobuf"), "", "", "content-type: application/protobuf"),
+        (typed, "", "", "content-type: application/protobuf"),
         (typed, "\x10\x07", "\x10\x07", "content-type: application/protobuf"),
         (typed, "\n\t         ", "\n\t         ", "content-type: application/protobuf"),
         ("POST /Mirror/Echo\r\nOrigin: https://ui.test", "", "{}", "access-control-allow-credentials: true"),
@@ -211,7 +235,6 @@ fn doubtful_requests_work_and_get_a_warning() {
         let answer = ask(at, line, body);
         assert!(answer.status == 200 && answer.body == returned && answer.head.contains(header), "{line} {answer:?}");
     }
-    assert!(!ask(at, ECHO, "{}").head.contains("warning"));
     for path in ["/interop.Mirror/Echo/", "/interop.Mirror.Echo"] {
         let answer = ask(at, &format!("POST {path}"), "{}");
         assert!(answer.status == 405 && answer.body.contains("POST /package.Service/Method"), "{answer:?}");

@@ -46,7 +46,7 @@ fn curl_calls_as_brpcs_manual_shows() {
     for (sent, returned) in [
         (record, record),
         ("", "{}"),
-        ("\u{feff}{\"bigNumber\":\"1\",\"unknown\":2}\r\n", r#"{"big_number":1}"#),
+        ("\u{feff}{\"bigNumber\":\"1\"}\r\n", r#"{"big_number":1}"#),
         (r#"{"inner":{"names":[{"key":1,"value":"a"}]}}"#, r#"{"inner":{"names":{"1":"a"}}}"#),
         (r#"{"pairs":{"a":1}}"#, r#"{"pairs":[{"key":"a","value":1}]}"#),
     ] {

@@ -93,6 +93,45 @@ async fn unfinished_requests_count_by_what_has_arrived() {
 }
 
 #[tokio::test]
+async fn long_headers_count_and_usual_ones_do_not() {
+    let (server, address) = start(builder().max_running_bytes(100_000));
+    let (raw, long) = (Raw::connect(address).await, "a".repeat(15_000));
+    let mut waiting: Vec<_> = (0..100).map(|_| raw.send("Echo", ("token", &long[..2000]), &[], false)).collect();
+    assert_eq!(early_status(raw.send("Echo", ("token", &long), &[0; 5], true)).await, None);
+    PATIENTLY.until("nothing counts", || server.stats().running_bytes == 0).await;
+
+    waiting.extend((0..8).map(|_| raw.send("Echo", ("token", &long), &[], false)));
+    assert_eq!(early_status(raw.send("Echo", ("token", &long), &[], false)).await, Some(8));
+    drop(waiting);
+    PATIENTLY.until("the memory returns", || server.stats().running_bytes == 0).await;
+}
+
+/// Each of these takes 30 s, so they share a test.
+#[tokio::test]
+async fn requests_that_never_complete_time_out_and_quiet_streams_do_not() {
+    let (_server, address) = start(builder());
+    let (raw, (mut sender, requests)) = (Raw::connect(address).await, Streaming::channel(1));
+    let mut quiet = MirrorClient::new(channel(address)).chat(requests).await.unwrap();
+    let begin = |path: &str, kind: &str| {
+        let request = Request::post(format!("http://localhost/{path}")).header("content-type", kind);
+        raw.0.clone().send_request(request.body(()).unwrap(), false).unwrap()
+    };
+    let (json, mut body) = begin("Mirror/Echo", "application/json");
+    for call in [
+        raw.send("Echo", PLAIN, &[], false),
+        raw.send("Echo", PLAIN, &[0; 5], false),
+        raw.send("Repeat", PLAIN, &[0; 3], false),
+        begin("grpc.health.v1.Health/Watch", "application/grpc"),
+    ] {
+        assert_eq!(early_status(call).await, Some(4));
+    }
+    body.send_data("{".into(), false).unwrap();
+    assert_eq!(soon(json).await.unwrap().status(), 504);
+    sender.send(note("late")).await.unwrap();
+    assert_eq!(soon(quiet.next()).await, Some(Ok(note("late"))));
+}
+
+#[tokio::test]
 async fn unread_responses_are_limited_and_hold_back_a_stream() {
     let (server, address) = start(builder().max_running_bytes(8 << 20));
     let (raw, large) = (Raw::connect(address).await, note(vec![7; 1 << 20]));

@@ -14,6 +14,7 @@ mod stopping;
 mod tls;
 mod tonic_client;
 mod traces;
+mod truth;
 mod unused;
 
 use std::{net::SocketAddr, time::Duration};
@@ -39,7 +40,7 @@ fn builder() -> ServerBuilder {
 }
 
 fn builder_with(http: Http) -> ServerBuilder {
-    let http = http.grpc(true).reflection(true).json(true).allow_origin("https://ui.test");
+    let http = http.pages(true).grpc(true).reflection(true).json(true).allow_origin("https://ui.test");
     let server = Server::builder().service(MirrorServer::new(Mirror::default()));
     server.service(EchoServiceServer::new(Mirror::default())).protocol(http)
 }

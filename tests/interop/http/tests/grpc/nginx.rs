@@ -94,3 +94,12 @@ async fn quiet_streams_stay_open() {
         assert_eq!(reply.unwrap_or_else(|status| panic!("{status}\n{}", nginx.log())).payload, "here");
     }
 }
+
+/// nginx ends each connection after 1,000 requests, so the last calls wait on five of them.
+#[tokio::test]
+#[ignore = "needs nginx"]
+async fn a_burst_of_calls_outlasts_several_connections() {
+    let (_server, nginx, client) = in_front_of_one("").await;
+    let calls = (0..5000).map(|_| client.echo(note("")).into_future());
+    futures_util::future::try_join_all(calls).await.unwrap_or_else(|status| panic!("{status}\n{}", nginx.log()));
+}
