@@ -21,6 +21,7 @@ mod pacing;
 mod redial;
 mod redirect;
 mod snapshot;
+mod timeouts;
 mod wire;
 
 pub use batcher::Batcher;
@@ -42,5 +43,6 @@ pub mod __private {
     pub use crate::groups::{Gate, insert_with_gate};
     pub use crate::leader::unordered_leader;
     pub use crate::redial::{Attempt, Redialing};
+    pub use crate::timeouts::AdaptiveTimeout;
     pub use crate::wire::VERSION;
 }

@@ -29,6 +29,7 @@ use crate::leader::Resend;
 use crate::pacing::piggyback_commits;
 use crate::redial::Redialing;
 use crate::snapshot::{SnapshotData, stall_timeout, stalled};
+use crate::timeouts::AdaptiveTimeout;
 use crate::wire::{self, Append, Appended, Appends, Header, RaftClient, Reply, Request};
 
 /// Appends in flight to one follower. With two, the follower receives a batch while it syncs the one before.
@@ -63,13 +64,15 @@ struct Channels {
     control: Redialing,
     entries: Redialing,
     snapshots: Redialing,
+    entries_timeout: Arc<AdaptiveTimeout>,
 }
 
 impl<C: RaftTypeConfig> Network<C> {
     /// `cluster` is a name that all nodes share, so that a wrong address cannot mix two clusters. It is no secret.
     ///
-    /// `dial` returns the channel to a node, with its address, TLS and credentials. Its timeout limits an append, and its
-    /// `max_message` an entry, which may otherwise have 60 MiB. Its retries and its backoff are replaced, because openraft repeats calls.
+    /// `dial` returns the channel to a node, with its address, TLS and credentials. Its timeout limits an append, and grows while the
+    /// node is slow. Its `max_message` limits an entry, which may otherwise have 60 MiB. Its retries and its backoff are replaced, because
+    /// openraft repeats calls.
     pub fn new(cluster: &str, dial: impl Fn(&C::Node) -> ChannelBuilder + Send + Sync + 'static) -> Self {
         Self::with_codec(cluster, dial)
     }
@@ -114,6 +117,7 @@ impl<C: RaftTypeConfig> Peers<C> {
             control: open(Resend::Once)?,
             entries: open(Resend::Once)?,
             snapshots: open(Resend::Never)?,
+            entries_timeout: Arc::default(),
         });
         known.push(Known { node: node.clone(), channels: channels.clone(), used: now });
         Ok(channels)
@@ -183,21 +187,27 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
         is_first: bool,
         option: &RPCOption,
     ) -> impl Future<Output = Result<AppendResult<C>, RPCError<C>>> + Send + use<C, D, K> {
+        let began = Instant::now();
         let sent = append.and_then(|Append { request, blobs, prev, last }| {
-            let Channels { control, entries, .. } = self.channels()?;
+            let Channels { control, entries, entries_timeout, .. } = self.channels()?;
             let attempt = if self.is_for_heartbeats { control } else { entries }.begin();
-            let call = RaftClient::new(attempt.channel.clone()).append(request);
-            // openraft's time limit is a part of the heartbeat interval, which is too short for a slow disk.
-            let call = match self.is_for_heartbeats {
-                true => call.timeout(option.soft_ttl()),
-                false if blobs.is_empty() => call,
-                false => call.attachment(blobs),
-            };
-            Ok((call.repeatable(true).into_future(), attempt, prev, last))
+            let mut call = RaftClient::new(attempt.channel.clone()).append(request);
+            if !blobs.is_empty() {
+                call = call.attachment(blobs);
+            }
+            // openraft's time limit is a part of the heartbeat interval, which is too short for entries.
+            let adaptive = (!self.is_for_heartbeats).then(|| entries_timeout.clone());
+            if let Some(timeout) = adaptive.as_ref().map_or(Some(option.soft_ttl()), |adaptive| adaptive.get(began)) {
+                call = call.timeout(timeout);
+            }
+            Ok((call.repeatable(true).into_future(), attempt, adaptive, prev, last))
         });
         async move {
-            let (call, attempt, prev, last) = sent.map_err(unreachable)?;
+            let (call, attempt, adaptive, prev, last) = sent.map_err(unreachable)?;
             let response = attempt.end(call.await);
+            if let Some(adaptive) = adaptive {
+                adaptive.note(began, Instant::now(), &response);
+            }
             let response = response.and_then(|reply| wire::decode::<K, Appended<C>>(&reply.value));
             let response = response.map_err(unreachable)?;
             // A call can overtake the one before it, for example while `auto://` changes its connection. openraft would take that

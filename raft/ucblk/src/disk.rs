@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 use ucrpc::{Code, Response, Status};
+use ucrpc_openraft::__private::AdaptiveTimeout;
 use ucrpc_openraft::Leader;
 
 use crate::cluster::{Cluster, Found, PATIENCE};
@@ -55,6 +56,8 @@ pub struct OpenVolume {
     reads: Semaphore,
     writes: Semaphore,
     waiting: Pending,
+    /// Without it, a long queue before a slow link would fill with copies of the requests in it.
+    timeout: AdaptiveTimeout,
     time_limit: Option<Duration>,
     /// Once it is set, all I/O fails.
     failure: watch::Sender<Option<String>>,
@@ -93,6 +96,7 @@ impl OpenVolume {
             reads: Semaphore::new(UNDER_WAY),
             writes: Semaphore::new(UNDER_WAY),
             waiting: Pending::default(),
+            timeout: AdaptiveTimeout::new(PATIENCE),
             time_limit: None,
             failure: watch::Sender::new(None),
         };
@@ -157,7 +161,10 @@ impl OpenVolume {
         let left = || self.time_limit.unwrap_or(Duration::MAX).saturating_sub(began.elapsed());
         let attempts = async {
             loop {
-                match call(left().min(PATIENCE)).await {
+                let sent = Instant::now();
+                let result = call(left().min(self.timeout.get(sent).unwrap_or(PATIENCE))).await;
+                self.timeout.note(sent, Instant::now(), &result);
+                match result {
                     Err(status) if !ANSWERS.contains(&status.code()) && left() > PAUSE => sleep(PAUSE).await,
                     result => return result,
                 }

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, ReadPolicy, ServerState};
+use testkit::relay::{Pass, Relay};
 use testkit::wait::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use ucrpc_openraft::Blob;
+use ucrpc::Channel;
+use ucrpc_openraft::{Blob, Network};
 
-use crate::bed::{Group, PATIENCE, Proxy, TCP, calm, noise, soon, three};
+use crate::bed::{CLUSTER, Group, PATIENCE, Proxy, TCP, calm, noise, soon, three};
 use crate::kinds::{Command, Document, Field, Named, Plain};
 
 async fn commit_over(listen: &str, transport: &str) {
@@ -248,5 +250,29 @@ async fn entries_leave_a_mute_connection() {
     let mut group = Group::start(&nodes, 0, 0, calm()).await;
     proxy.mute();
     group.write(Command::Text("on a new connection".into())).await;
+    group.agree().await;
+}
+
+/// Each entry needs twice the channel's timeout to cross the link.
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_cross_a_link_that_is_too_slow_for_the_timeout() {
+    let mut nodes = three::<Plain>(TCP);
+    let slowly = |bytes: &[u8]| {
+        std::thread::sleep(Duration::from_micros(bytes.len() as u64));
+        Pass::All
+    };
+    let _relays = [1, 2].map(|follower| {
+        let relay = Relay::start(&nodes[follower].address, move |link| link.forward_through(slowly, |_| Pass::All));
+        nodes[follower].address = relay.address().to_owned();
+        relay
+    });
+    nodes[0].network = Network::new(CLUSTER, |node: &openraft::BasicNode| {
+        Channel::builder(&node.addr).timeout(Duration::from_millis(200))
+    });
+
+    let mut group = Group::start(&nodes, 0, 0, calm()).await;
+    for seed in 0..3 {
+        group.write(Command::Data(noise(seed, 400_000))).await;
+    }
     group.agree().await;
 }

@@ -197,8 +197,13 @@ async fn a_stalled_producer_ends() {
 async fn a_silent_sender_ends() {
     let (follower, mut value) = (Follower::start().await, Vec::new());
     Postcard::encode(&(vote(1), snapshot(valid()).meta), &mut value).unwrap();
-    let header =
-        proto::Header { version: 1, codec: "postcard".into(), cluster: CLUSTER.into(), group: 0, target: "1".into() };
+    let header = proto::Header {
+        version: ucrpc_openraft::__private::VERSION,
+        codec: "postcard".into(),
+        cluster: CLUSTER.into(),
+        group: 0,
+        target: "1".into(),
+    };
     let first = proto::Request { header: Some(header), value: value.into(), entries: Bytes::new() };
     let client = proto::raft_client::RaftClient::connect(&follower.0.address).await.unwrap();
     let requests = Streaming::new(stream::iter([Ok(first)]).chain(stream::pending()));

@@ -19,6 +19,7 @@ mod resize;
 mod rot;
 mod rules;
 mod sick;
+mod slow;
 mod snapshots;
 mod stored;
 mod syncs;
@@ -54,6 +55,10 @@ fn main() -> ExitCode {
     }
     if std::env::var_os(card::INSIDE).is_some() {
         block_on(card::run());
+        return ExitCode::SUCCESS;
+    }
+    if std::env::var_os(slow::INSIDE).is_some() {
+        block_on(slow::run());
         return ExitCode::SUCCESS;
     }
     let mut trials = cases![
@@ -162,6 +167,7 @@ fn main() -> ExitCode {
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
             transfers::a_busy_volume_needs_one_transfer,
+            slow::an_overloaded_volume_goes_on_at_the_rate_of_its_link,
         ]);
     }
     if std::env::var_os("UCBLK_LARGE").is_some() {

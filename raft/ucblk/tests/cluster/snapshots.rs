@@ -228,7 +228,8 @@ pub async fn ext4_under_fio_is_clean_after_its_journal() {
 
 /// The limit is 100 MiB for 2,048 blocks, for both commands and all nodes together.
 pub async fn scattered_blocks_cost_few_reads(blocks: u64) {
-    let bed = Bed::new("tcp", crate::commands::PATIENT).with_volume("4T").await;
+    // The scrub has a share of this rate, and its reads would count too.
+    let bed = Bed::new("tcp", &format!("{} --transfer-rate 1M", crate::commands::PATIENT)).with_volume("4T").await;
     let disk = bed.open().await;
     let place = |number: u64| number * ((4 << 40) / blocks) + number % 512 * 4096;
     for number in 0..blocks {
