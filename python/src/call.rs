@@ -6,6 +6,7 @@ use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
     Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status,
     raw::{
+        __private::in_trace_of,
         call::{Inherited, MethodName, RawMessage, RawResponse},
         client::Call,
     },
@@ -78,6 +79,8 @@ impl Loans {
 pub(crate) struct Prepared<Req, Resp> {
     call: Call<Channel, Req, Resp>,
     inherited: Inherited,
+    /// The metadata of the request whose handler makes this call, if that is traced.
+    trace: Option<Metadata>,
     loans: Loans,
     has_arrays: bool,
 }
@@ -91,7 +94,8 @@ impl<Req, Resp> Prepared<Req, Resp> {
         let service = service.strip_prefix('/').unwrap_or(service);
         let call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
         let inherited = parent.map_or(Inherited::NONE, Request::inherited);
-        Ok(Self { call, inherited, loans: Loans::default(), has_arrays: false })
+        let trace = parent.and_then(Request::traced_metadata);
+        Ok(Self { call, inherited, trace, loans: Loans::default(), has_arrays: false })
     }
 
     pub(crate) fn with(mut self, options: Option<Options<'_>>) -> PyResult<Self> {
@@ -163,8 +167,13 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         T: Send + 'static,
         Rest: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let Self { call, inherited, mut loans, has_arrays } = self;
-        let start = move || inherited.enter(|| call.into_future());
+        let Self { call, inherited, trace, mut loans, has_arrays } = self;
+        let start = move || {
+            inherited.enter(|| match trace {
+                Some(metadata) => in_trace_of(&metadata, || call.into_future()),
+                None => call.into_future(),
+            })
+        };
         if !has_arrays {
             let work = async {
                 let (response, rest) = split(watch.guard(pin!(start())).await?);

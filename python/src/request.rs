@@ -103,6 +103,11 @@ impl Request {
         if self.is_done.load(Relaxed) { Inherited::NONE } else { self.inherited }
     }
 
+    /// The metadata, if those calls inherit a trace. It may have W3C's trace context.
+    pub(crate) fn traced_metadata(&self) -> Option<Metadata> {
+        self.inherited().trace.map(|_| self.metadata.clone())
+    }
+
     pub(crate) fn reply_with(&self, message: &[u8], extras: Extras) {
         self.finish();
         self.exchange.answer(Ok((Body::One(MessageBuf::copy_from_slice(message, 0)), Some(extras))));

@@ -24,6 +24,7 @@ from support import PATIENCE, listen_address  # noqa: E402
 import ucrpc  # noqa: E402
 from ucrpc import _exit, _futures  # noqa: E402
 
+_exit._MAX_IDLE = 0
 way = sys.argv[1]
 busy, idle = torch.ones(1000).to(FIRST), torch.ones(1 << 18).to(LAST)
 service = ucrpc.Service("test.Exit", typed=True)

@@ -596,7 +596,7 @@ def test_a_program_ends_while_its_calls_are_inside_torch(way):
     with ucrpc.Server(listen_address("tcp"), service) as server:
         done = run(sys.executable, HERE / "device_exit.py", way, server.address)
     assert done.stdout.split() == ["sent", "ended"] and "Traceback" not in done.stderr
-    assert way != "endless" or "the exit waits" in done.stderr
+    assert way != "endless" or "the exit waits up to" in done.stderr
 
 
 @pytest.mark.parametrize("name", [it for it in _dtypes.EXTENDED if hasattr(torch, it)])

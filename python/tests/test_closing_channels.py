@@ -5,8 +5,11 @@ import concurrent.futures
 import os
 import pickle
 import signal
+import sys
 import threading
+import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -64,6 +67,24 @@ def in_thread(call: Callable[[], object]) -> concurrent.futures.Future[object]:
             outcome.set_exception(error)
 
     threading.Thread(target=run, daemon=True).start()
+    return outcome
+
+
+def once_blocked(call: Callable[[], object]) -> concurrent.futures.Future[object]:
+    """Like `in_thread`, but returns only when the call waits. One that began after a `close` would raise otherwise."""
+    threads: list[int] = []
+
+    def run() -> object:
+        threads.append(threading.get_ident())
+        return call()
+
+    def is_blocked() -> bool:
+        frame = sys._current_frames().get(threads[0]) if threads else None
+        place = frame and traceback.extract_stack(frame, 1)[0]
+        return bool(place and Path(place.filename).parent.name == "ucrpc" and ".wait(" in (place.line or ""))
+
+    outcome = in_thread(run)
+    until(lambda: outcome.done() or is_blocked())
     return outcome
 
 
@@ -170,10 +191,10 @@ def test_it_ends_uploads_and_connecting_while_the_server_is_paused(child: Child)
     child.pause()
     unconnected = ucrpc.Channel(child.address.replace("tcp://", "auto://"), timeout=None)
     calls = [
-        in_thread(lambda: client.echo(Note(), send={"x": np.ones(STALLING, np.uint8)})),
-        in_thread(lambda: client.sum(notes())),
-        in_thread(lambda: list(stream)),
-        in_thread(unconnected.connect),
+        once_blocked(lambda: client.echo(Note(), send={"x": np.ones(STALLING, np.uint8)})),
+        once_blocked(lambda: client.sum(notes())),
+        once_blocked(lambda: list(stream)),
+        once_blocked(unconnected.connect),
     ]
     assert_waiting(*calls)
 

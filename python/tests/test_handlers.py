@@ -65,7 +65,7 @@ def test_a_decorator_keeps_the_kind_of_a_handler_unless_it_consumes_the_result()
     class Decorated(ProbeBase):
         echo = direct(servers.Async.echo)
 
-    service = ucrpc.Service("test.Decorated")
+    service = ucrpc.Service("test.Decorated", typed=False)
     functions = [coroutine, async_generator, generator, collecting(collected)]
     methods = [service.method(direct(locked(function))) for function in functions]
     with ucrpc.Server(ANY, service, Decorated()) as server, ProbeClient(server.address, timeout=PATIENCE) as client:

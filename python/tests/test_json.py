@@ -16,7 +16,7 @@ import ucrpc
 from ucrpc import _native
 from ucrpc._options import CALL_OPTIONS, Prepared
 
-service = ucrpc.Service("test.Json")
+service = ucrpc.Service("test.Json", typed=False)
 
 
 @service.method

@@ -3,7 +3,7 @@
 import asyncio
 import importlib.metadata
 import pickle
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any, Protocol, assert_type
 
 import numpy as np
@@ -109,7 +109,7 @@ def test_futures_are_in_flight_together(channel: ucrpc.Channel) -> None:
         ucrpc.future(engine.words, "a")
 
 
-def test_futures_survive_a_fork_and_do_not_delay_the_exit(address: str) -> None:
+def test_futures_survive_a_fork(address: str) -> None:
     source = """
         import os, sys, numpy as np, ucrpc
         channel = ucrpc.Channel(sys.argv[1], timeout=None)
@@ -122,13 +122,52 @@ def test_futures_survive_a_fork_and_do_not_delay_the_exit(address: str) -> None:
             os._exit(0)
         assert os.waitpid(pid, 0)[1] == 0
         swap()
+        channel.close(cancel=True)
     """
     run_script(source, address)
+
+
+def test_a_proxy_sends_the_defaults_of_its_own_class() -> None:
+    unset: Any = object()
+
+    class Declared(Protocol):
+        def delete(self, dry_run: bool = True, limit: int = ..., depth: int = unset) -> list[int]: ...
+
+    class Store:
+        def delete(self, dry_run: bool = False, limit: int = 7, depth: int = 8) -> list[int]:
+            return [int(dry_run), limit, depth]
+
+    with ucrpc.Server("tcp://127.0.0.1:0", ucrpc.Service.of(Store(), NAME)) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        store = channel.proxy(Declared, NAME)
+        assert store.delete() == channel.bind(store.delete, key="a")() == [1, 7, 8]
+        assert store.delete(False, depth=2) == [0, 7, 2]
 
 
 @pytest.mark.usefixtures("size")
 def test_detached_work_has_no_deadline(channel: ucrpc.Channel, address: str) -> None:
     assert channel.bind(f"{NAME}/relay")(address=address) == [False, False, True, True]
+
+
+def test_a_nested_call_continues_the_trace_of_w3c_unless_it_is_detached() -> None:
+    service = ucrpc.Service("test.Traced")
+
+    @service.method
+    def inner() -> dict[str, str]:
+        return dict(ucrpc.context().metadata)
+
+    @service.method
+    def outer() -> list[dict[str, str]]:
+        with ucrpc.detached():
+            detached = nested()
+        return [nested(), ucrpc.future(nested).result(), detached]
+
+    trace = {"traceparent": f"00-{'a' * 16}{'b' * 16}-{'2' * 16}-01", "tracestate": "a=1,b=2"}
+    with ucrpc.Server("tcp://127.0.0.1:0", service, workers=2) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        nested: Callable[[], dict[str, str]] = channel.bind(inner)
+        assert channel.bind(outer, metadata=trace)() == [trace, trace, {}]
+        assert channel.bind(outer)() == [{}, {}, {}]
 
 
 def test_the_version_is_that_of_the_wheel() -> None:

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("size")
 
 
 def definitions_of_the_manual() -> dict[str, Any]:
-    [program] = [it for it in blocks("docs/python.md", "python") if "has_written" in it]
+    [program] = [it for it in blocks("docs/python.md", "python") if "def _guard" in it]
     names: dict[str, Any] = {}
     exec(program.partition("\nengine = ")[0], names)
     return names

@@ -79,7 +79,7 @@ class AsyncStore(Store):
 def served(kind: str, transport: str = "tcp", **options: Any) -> Iterator[tuple[Store, Any, Any]]:
     """Gives the object, a channel and a proxy."""
     store = AsyncStore() if kind == "async" else Store()
-    service = ucrpc.Service.of(store, "test.Store", into={"load": lambda: {"state": store.own}})
+    service = ucrpc.Service.of(store, "test.Store", into={"load": lambda: {"state": store.own}}, partial_into=True)
     options |= {"workers": int(kind == "workers"), "interceptors": [store._watch]}
     with ucrpc.Server(listen_address(transport), service, **options) as server:
         channel = ucrpc.Channel(server.address, timeout=PATIENCE, max_message=HUGE)
@@ -193,10 +193,10 @@ def test_max_message_limits_both_directions_on_both_sides() -> None:
         with served("plain", max_message=of_server) as (store, other, _):
             channel = ucrpc.Channel(other._settings.addresses, timeout=PATIENCE, max_message=of_channel)
             remote = channel.proxy(Store, "test.Store")
-            store.own = {"a": np.ones(limit - 100, "int8")}
+            store.own = {"a": np.ones(limit, "int8")}
             assert remote.load(channel.bind(remote.weights, into={"a": store.own["a"].copy()})())
 
-            store.own = {"a": np.ones(limit, "int8")}
+            store.own = {"a": np.ones(limit + (64 << 10), "int8")}
             with pytest.raises(for_request, match=f"{whose}'s max_message"):
                 remote.load(store.own)
             with pytest.raises(for_response, match=f"{whose}'s max_message"):
@@ -383,7 +383,7 @@ def test_the_channels_timeout_ends_a_transfer_and_frees_its_memory() -> None:
 
 WITHOUT_PIECES = """
 import sys, ucrpc
-service = ucrpc.Service("test.Store")
+service = ucrpc.Service("test.Store", typed=False)
 
 @service.method
 def echo(value):

@@ -9,7 +9,7 @@ import uuid
 import zoneinfo
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, Protocol, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
 
 import msgspec
 import numpy as np
@@ -252,7 +252,7 @@ def test_a_call_by_name_is_refused_only_for_an_argument_that_becomes_the_model_a
         by_name = ucrpc.Channel(server.address, timeout=PATIENCE).bind("test.Prompts/texts")
         sent = Prompt(text="a")
         assert by_name(x=np.ones(1), typed={"all": {"a": [{"text": "b"}]}}, plain=sent) == ["<s>a", "<s>b"]
-        with pytest.raises(ucrpc.InvalidArgument, match="'typed' would not arrive as it is"):
+        with pytest.raises(ucrpc.InvalidArgument, match=r"'typed' of .* would not arrive as it is"):
             by_name(x=np.ones(1), typed=Prompts({"a": [sent]}), plain={"text": "b"})
 
 
@@ -279,20 +279,17 @@ def test_a_constraint_edits_no_text() -> None:
 
 
 @pytest.mark.parametrize("hint", [int, int | str])
-def test_a_field_that_its_condition_excludes_gets_one_warning(hint: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_field_that_its_condition_excludes_must_have_its_default(hint: Any) -> None:
     class Limit(BaseModel):
         count: hint = Field(5, exclude_if=lambda it: it in (0, 5))
 
     with Remote(Limit) as remote:
-        for sent, arrives, warnings in [(1, 1, 0), (5, 5, 0), (0, 5, 1), (0, 5, 1)]:
-            assert remote.echo(Limit(count=sent)).count == arrives
-            assert sum("excluded field 'count'" in it for it in caplog.messages) == warnings
+        assert [remote.echo(Limit(count=it)).count for it in (1, 5)] == [1, 5]
+        with pytest.raises(ucrpc.InvalidArgument, match="excluded field 'count'"):
+            remote.echo(Limit(count=0))
 
 
 def test_what_worked_by_a_documented_rule_is_not_refused() -> None:
-    class Urgent(Pause):
-        level: int = 1
-
     class Lenient(BaseModel, arbitrary_types_allowed=True):
         pause: Pause
         other: Any
@@ -307,7 +304,7 @@ def test_what_worked_by_a_documented_rule_is_not_refused() -> None:
             self.x.clip(0, 1, out=self.x)
             return self
 
-    sent = Lenient(pause=Urgent(request="a"), other={1: (2,)}, x=np.ones(2), first=1, second=2)
+    sent = Lenient(pause=Pause(request="a"), other={"1": (2,)}, x=np.ones(2), first=1, second=2)
     with Remote(Lenient) as remote, pytest.warns(UserWarning, match="serializer"):
         got = remote.echo(sent)
     assert (got.pause, got.other, got.sizes, got.first) == (Pause(request="a"), {"1": [2]}, (1,), 2)
@@ -383,10 +380,9 @@ class Late(BaseModel):
         (NewType("Id", int), 1),
     ],
 )
-def test_unusual_annotations_travel_without_a_warning(hint: Any, value: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_unusual_annotations_travel(hint: Any, value: Any) -> None:
     with Remote(hint) as remote:
         assert outline(remote.echo(value)) == outline(value)
-    assert not [it for it in caplog.messages if "of Remote" in it]
 
 
 def test_a_result_may_be_any_model_for_a_caller_by_name() -> None:
@@ -435,48 +431,81 @@ class Order(BaseModel):
 NOON = datetime.datetime(2020, 1, 2, 12, tzinfo=datetime.UTC)
 
 
-# The file of the zone UTC, because the system may have no database.
-ZONE = zoneinfo.ZoneInfo.from_file(io.BytesIO(b"TZif" + bytes(32) + b"\0\0\0\1\0\0\0\4" + bytes(6) + b"UTC\0"))
+def zone(rule: bytes) -> zoneinfo.ZoneInfo:
+    """The system may have no database."""
+    block = b"TZif2" + bytes(31) + b"\0\0\0\1\0\0\0\4" + bytes(6) + b"UTC\0"
+    return zoneinfo.ZoneInfo.from_file(io.BytesIO(2 * block + b"\n" + rule + b"\n"))
+
+
+FIXED, SEASONAL = (NOON.replace(tzinfo=zone(it)) for it in (b"UTC0", b"GMT0BST,M3.5.0/1,M10.5.0"))
+
+
+@dataclasses.dataclass
+class Holder:
+    content: Any
+
+
+class Tenant(BaseModel):
+    name: str = Field(default="public", exclude=True)
+
+
+class Counts(TypedDict):
+    tokens: int
 
 
 @pytest.mark.parametrize(
-    ("hint", "harmless", "sent", "arrives", "text"),
+    ("hint", "harmless", "sent", "text"),
     [
-        (dict[str, Any], {"0": {"1": 1}}, {"state": [{0: 1}]}, {"state": [{"0": 1}]}, "integer keys"),
-        (dict, {"0": 1}, {0: 1}, {"0": 1}, "integer keys"),
-        (list[Older], [Older()], [Older(), Newer(seed=7)], [Older(), Older()], "field 'seed', which Older"),
-        (Pause, Pause(request="a"), {"request": "a", "seed": 7}, Pause(request="a"), "field 'seed', which Pause"),
-        (Settings, Settings(bias=np.ones(())), Settings(bias=np.ones(()), tenant="a"), None, "excluded field 'tenant'"),
-        (Order, Order(action=Pause(request="a")), Order(action=Timed(request="a")), None, "Timed in place of Pause"),
-        (Pause, Pause(request="a"), Timed(request="a"), None, "field 'seconds', which Pause"),
-        (datetime.datetime, NOON, NOON.replace(tzinfo=ZONE), NOON, "fixed offset"),
+        (dict[str, Any], {"0": {"1": 1}}, {"state": [{0: 1}]}, "keys .*would become strings"),
+        (dict, {"0": 1}, {0.5: 1}, "keys .*would become strings"),
+        (dict[str, int], {"0": 1}, {0: 1}, "keys .*would become strings"),
+        (dict[int, Any], {0: {"a": 1}}, {0: {DATE: 1}}, "keys .*would become strings"),
+        (Any, {"1": 1}, Holder({uuid.UUID(int=15 << 124): 1}), "keys .*would become strings"),
+        (list[Older], [Older()], [Older()] * 100 + [Newer(seed=7)], "Newer would become|no field 'seed'"),
+        (Pause, Pause(request="a"), {"request": "a", "seed": 7}, "Pause has no field 'seed'"),
+        (Counts, {"tokens": 1}, {"tokens": 1, "bytes": 2}, "Counts has no field 'bytes'"),
+        (Pause | None, Pause(request="a"), Timed(request="a"), "Timed would become|no field 'seconds'"),
+        (Tenant, Tenant(), Tenant(name="a"), "excluded field 'name'"),
+        (list[datetime.datetime], [NOON, FIXED], [NOON] * 100 + [SEASONAL], "fixed offset"),
+        (dict[datetime.datetime, int], {FIXED: 1}, {SEASONAL: 1}, "fixed offset"),
     ],
 )
-def test_what_is_lost_by_a_rule_gets_one_warning(
-    hint: Any, harmless: Any, sent: Any, arrives: Any, text: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    def warnings() -> list[str]:
-        return [it for it in caplog.messages if "'value' of" in it]
-
+def test_a_value_that_would_lose_a_part_is_refused(hint: Any, harmless: Any, sent: Any, text: str) -> None:
     with Remote(hint) as remote:
-        remote.echo(harmless)
-        assert not warnings()
-        for _ in range(2):
-            assert remote.echo(sent) == (arrives or harmless)
-    [warning] = warnings()
-    assert text in warning
+        by_name = remote.channel.bind("test.Models/echo")
+        assert remote.echo(harmless) == harmless
+        by_name(value=harmless)
+        for call in (remote.echo, remote.stream, by_name) * 2:
+            with pytest.raises(ucrpc.InvalidArgument, match=text):
+                call(value=sent)
+        assert remote.got == [harmless] * 2
+
+        remote.got.append(sent)
+        with pytest.raises(ucrpc.Internal, match=text):
+            remote.give()
 
 
-def test_a_default_of_the_interface_that_differs_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    class Interface(Protocol):
-        def sample(self, top_p: float = 0.5, top_k: int = 1, seed: int = ...) -> None: ...
+def test_a_subclass_inside_a_model_is_refused() -> None:
+    sent = Order(action=Timed(request="a"))
+    with Remote(Order) as remote:
+        for call in (remote.echo, remote.channel.bind("test.Models/echo")):
+            with pytest.raises(ucrpc.InvalidArgument, match="Timed would become a Pause"):
+                call(value=sent)
 
-    class Engine:
-        def sample(self, top_p: float = 1.0, top_k: int = 1, seed: int = 0) -> None: ...
 
-    ucrpc.Service.of(Engine(), "test.Engine", interface=Interface)
-    [warning] = [it for it in caplog.messages if "default" in it]
-    assert "'top_p'" in warning
+def test_unknown_fields_pass_in_a_result_and_in_a_model_that_asks_for_that() -> None:
+    class Tolerant(BaseModel, extra="ignore"):
+        request: str
+
+    class Outdated:
+        def give(self) -> Older:
+            raise NotImplementedError
+
+    with Remote(Tolerant) as remote:
+        assert remote.echo({"request": "a", "seed": 7}) == Tolerant(request="a")
+    with Remote(Newer) as remote:
+        remote.got.append(Newer(0.5, 7))
+        assert remote.channel.proxy(Outdated, "test.Models").give() == Older(0.5)
 
 
 def test_an_old_pydantic_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -194,17 +194,16 @@ def test_an_annotation_that_cannot_hold_is_refused_at_once(hint: Any) -> None:
         add_methods(ucrpc.Service("test.Refusing", typed=True), 0, hint)
 
 
-def test_an_untyped_service_warns_once(caplog: pytest.LogCaptureFixture) -> None:
-    untyped = ucrpc.Service("test.Untyped")
+def test_a_service_is_typed_unless_it_says_otherwise() -> None:
+    def score(token: int, bias: dict[int, float]) -> float:
+        return bias.get(token, 0.0)
 
-    @untyped.method
-    def pick(x: NDArray[np.float32], names: dict[str, int], bias: dict[int, float] | None) -> list[Mode]:
-        return []
-
-    for _ in range(2):
-        ucrpc.Server("tcp://127.0.0.1:0", untyped).close()
-    [warning] = [message for message in caplog.messages if "typed=True" in message]
-    assert warning.endswith(": 'bias' of pick, 'return' of pick")
+    services = [ucrpc.Service("test.Default"), ucrpc.Service("test.Untyped", typed=False)]
+    methods = [it.method(score) for it in services]
+    with ucrpc.Server("tcp://127.0.0.1:0", *services) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        assert [channel.bind(it)(7, {7: -100.0}) for it in methods] == [-100, 0]
+        assert channel.bind("test.Default/score")(token=7, bias={7: -100.0}) == -100
 
 
 def test_every_item_of_a_list_is_checked_and_converted() -> None:

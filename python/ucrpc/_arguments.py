@@ -1,7 +1,7 @@
 """Applies the signature of a function to the arguments and results that a peer has sent."""
 
-import dataclasses
-import enum
+import contextlib
+import functools
 import inspect
 import math
 import types
@@ -12,16 +12,15 @@ from typing import Any
 
 import numpy as np
 
-from . import _json, _native, _unset
-from ._audit import Audit, is_flagged
+from . import _json, _native, _unset, _values
+from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in
 from ._decorators import is_generator, signature_of
 from ._dtypes import Array
 from ._errors import Internal, InvalidArgument, RpcError, bad_response
 from ._layout import Malformed
 from ._logging import log
-from ._shapes import is_model
 from ._unset import FIRST_OF_SUFFIX, NOTHING, Unset
-from ._values import Converter, is_tensor, key_text, scalar_type, simplify
+from ._values import Converter, key_text, scalar_type, simplify
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -59,8 +58,6 @@ class Signature:
         self.is_stream = is_generator(function)
         self.max_repeated = math.inf
         self.may_return_arrays = True
-        self.misleading: list[str] = []
-        """The annotations that values will not satisfy."""
         self._read_annotations(function)
 
     def _read_annotations(self, function: Callable[..., Any]) -> None:
@@ -70,7 +67,6 @@ class Signature:
             # The annotations name something that exists only for the type checker.
             hints = {}
         self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
-        self.misleading = [name for name, hint in hints.items() if _cannot_hold(hint)]
 
     def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         """The JSON, and the arrays that it refers to."""
@@ -111,6 +107,25 @@ class Signature:
         self.apply_annotations({name: plain}, b"")
 
 
+class UnknownSignature(Signature):
+    """A method of which the caller knows only the name."""
+
+    def __init__(self) -> None:
+        super().__init__(lambda **arguments: None)
+
+    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+        try:
+            return encode_by_name(arguments)
+        except Malformed as change:
+            raise _refusal(change) from None
+
+
+def _refusal(change: Malformed) -> InvalidArgument:
+    error = InvalidArgument(str(change))
+    error.did_not_run = True
+    return error
+
+
 class TypedSignature(Signature):
     """A function whose values arrive as its annotations say."""
 
@@ -119,24 +134,40 @@ class TypedSignature(Signature):
         try:
             hints = typing.get_type_hints(function, include_extras=True)
         except NameError as error:
-            raise TypeError(f"the annotations of {title} must exist at run time: {error}") from None
+            raise TypeError(
+                f"the annotations of {title} must exist at run time, or else write typed=False: {error}"
+            ) from None
 
         result = hints.pop("return", Any)
         if (typing.get_origin(result) or result) in _STREAMS:
             self.is_stream = True
             result = next(iter(typing.get_args(result)), Any)
         result = Any if result in (typing.NoReturn, typing.Never) else result
-        self._result = _Slot(result, f"the result of {title}")
+        self._result = _Slot(result, f"the result of {title}", is_argument=False)
         self.may_return_arrays = self._result.converter.may_have_arrays
 
+        self._parameters = signature_of(function).parameters
         self._slots = {
-            name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}")
-            for name in signature_of(function).parameters
+            name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}", is_argument=True)
+            for name in self._parameters
         }
         self._takes_models = any(it.has_models for it in self._slots.values())
         self._watches_arguments = True
         if any(it.converter.may_copy for it in (self._result, *self._slots.values())):
             self.max_repeated = _MAX_REPEATED
+
+    @functools.cached_property
+    def defaults(self) -> dict[str, Any]:
+        """The default arguments that are values of their annotations. Others, such as `...`, stand for no value."""
+        defaults = {}
+        for name, it in self._parameters.items():
+            if it.default is not it.empty:
+                with contextlib.suppress(TypeError, Malformed):
+                    message, arrays = _values.encode(it.default)
+                    plain = _json.decode(message, arrays)
+                    self._slots[name].converter.convert(plain, _unset.find(message, plain))
+                    defaults[name] = it.default
+        return defaults
 
     def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         encoded = _native.encode(arguments, simplify, key_text)
@@ -153,9 +184,7 @@ class TypedSignature(Signature):
                 if slot is not None and slot.watches_sending:
                     slot.audit.sending(value, message)
         except Malformed as change:
-            error = InvalidArgument(str(change))
-            error.did_not_run = True
-            raise error from None
+            raise _refusal(change) from None
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
@@ -191,13 +220,14 @@ class TypedSignature(Signature):
 
     def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
+        flags = flags_in(message) if message.endswith(ENDS_OF_FLAGS) else None
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
-            if slot.has_models and slot.audit.may_change and is_flagged(message, name):
-                raise InvalidArgument(
-                    f"the argument {name!r} would not arrive as it is, because a union or a validator changes its "
-                    "model: a call through a proxy or a bound method names the field"
-                )
+            if flags:
+                try:
+                    slot.audit.check_flags(plain, *flags[name])
+                except Malformed as change:
+                    raise InvalidArgument(str(change)) from None
             try:
                 arguments[name] = slot.converter.convert(plain, unset)
                 if slot.watches_receiving:
@@ -217,8 +247,9 @@ class TypedSignature(Signature):
 class _Slot:
     """A parameter or a result. Small calls read only its plain attributes."""
 
-    def __init__(self, hint: Any, what: str):
+    def __init__(self, hint: Any, what: str, is_argument: bool):
         self.what = what
+        self._is_argument = is_argument
         self.converter = Converter(hint, what)
         self.has_models = self.converter.has_models
         self.watches_sending = self.watches_receiving = True
@@ -228,7 +259,7 @@ class _Slot:
     def audit(self) -> Audit:
         """It is made at the first call, because a model may refer to classes that are defined after the method."""
         if self._audit is None:
-            audit = self._audit = Audit(self.converter.hint, self.what)
+            audit = self._audit = Audit(self.converter.hint, self.what, self._is_argument)
             self.watches_sending, self.watches_receiving = audit.watches_sending, audit.watches_receiving
         return self._audit
 
@@ -245,18 +276,3 @@ def _check_for(hint: Any) -> Callable[[Any], bool]:
         return lambda value: isinstance(value, np.ndarray) and issubclass(value.dtype.type, scalar)
     accepted = _ACCEPTED.get(origin, object) if isinstance(origin, type) else object
     return lambda value: isinstance(value, accepted)
-
-
-def _cannot_hold(hint: Any) -> bool:
-    """Returns true if such a value, or a part of it, arrives as another type unless its service is typed."""
-    origin = typing.get_origin(hint) or hint
-    members = typing.get_args(hint)
-    if origin in (np.ndarray, typing.Literal):
-        return False
-    if origin in (dict, abc.Mapping) and members and members[0] in (int, float, bool):
-        return True
-    if isinstance(origin, type) and (
-        issubclass(origin, tuple | set | frozenset | enum.Enum) or dataclasses.is_dataclass(origin)
-    ):
-        return True
-    return is_tensor(origin) or is_model(origin) or any(map(_cannot_hold, members))

@@ -110,6 +110,7 @@ class AsyncChannel(Caller):
         """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
 
         Methods that do not stream are awaited, so a type checker needs them to be `async def` in the class.
+        A call sends the class's default arguments. Write `...` as the default to leave one to the server.
         """
         return cast(T, Proxy(self.bind, interface, name, options))
 

@@ -1,7 +1,7 @@
 """Watches that a typed value arrives as it was sent.
 
-A model that would change is refused, and so is a value that violates a constraint of pydantic. What is lost by a
-documented rule gets one warning. That goes to the log, because `-W error` would stop a program that works.
+The sender refuses a value that would change. The receiver refuses one that violates a constraint of pydantic, and an
+argument with a field that its class does not have.
 """
 
 import contextlib
@@ -9,97 +9,86 @@ import dataclasses
 import datetime
 import functools
 import importlib
+import itertools
 import re
-import sys
 import typing
-import zoneinfo
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Any
 
 import msgspec
 
-from . import _device, _json, _unset, _values
+from . import _device, _json, _native, _unset, _values
 from ._dtypes import Array
 from ._layout import Malformed
-from ._logging import log
 from ._models import restorer_of
 from ._shapes import COLLECTIONS, Search, Shape, is_model, shape_of
 
-_INTEGER_KEY = re.compile(rb'"-?[0-9]+":')
+# What JSON makes of keys that are numbers, dates, UUIDs or constants. The values of other messages are not searched.
+_OTHER_KEY = re.compile(rb'"(?:(?:[-0-9]|[0-9a-f]{8}-)[^"]*+|true|false|null|Infinity)":')
 # pydantic's other metadata parses the input of a constructor, or looks at the machine, as `FilePath` does.
 _CONSTRAINTS = ("AfterValidator", "AllowInfNan", "FieldInfo", "StringConstraints", "UuidVersion")
 _AMBIGUOUS = "let JSON tell the members of the union apart, as a Literal field does"
-# This and a byte for each argument may follow the JSON of a call by name. Other readers see only white space.
-_FLAGS = b"\r"
+# Two rows of flags may follow the JSON of a call by name. Each has this byte, and then one for each argument. Other
+# readers see only white space.
+_ROW = b"\r"
 _CHANGES = b"\t"
 _STAYS = b" "
+ENDS_OF_FLAGS = (_CHANGES, _STAYS)
+_TIMES = (datetime.datetime, datetime.time)
 _SCALARS = frozenset([str, bytes, int, float, bool, type(None)])
 
 
 class Audit:
-    """The rules for the values of one annotation. `what` names its parameter or result."""
+    """The rules for the values of one annotation. `what` names its parameter or result.
 
-    def __init__(self, hint: Any, what: str):
+    A result may have unknown fields, which its caller cannot miss. Ignoring one in an argument would change the call.
+    """
+
+    def __init__(self, hint: Any, what: str, is_argument: bool):
         self._what = what
         root = shape_of(hint)
-        self._models = Search(root, lambda it: is_model(it.kind) and restorer_of(it.kind).may_change, False)
+        self._models = Search(root, lambda it: is_model(it.kind) and restorer_of(it.kind).may_change, False) or None
         self._checks: dict[Shape, Callable[[Any], object]] = {}
-        self._constrained = Search(root, self._add_check, False)
+        self._constrained = Search(root, self._add_check, False) or None
+        self._text_keys = Search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str))) or None
+        self._lossy = Search(root, lambda it: _has_times(it) or _is_record(it)) or None
+        self._closed = Search(root, lambda it: is_argument and _drops_unknown(it)) or None
 
-        # Each is dropped after its warning.
-        self._untyped = Search(root, lambda it: Any in (it.kind, it.keys and it.keys.kind)) or None
-        self._excluding = Search(root, lambda it: is_model(it.kind) and _may_exclude(it.kind)) or None
-        self._outermost = Search(root, lambda it: is_model(it.kind), False)
-        has_inner = any(is_model(it.kind) for it in Search(root, lambda it: is_model(it.kind)).above)
-        self._nesting = Search(root, lambda it: is_model(it.kind)) if has_inner else None
-        self._times = Search(root, lambda it: it.kind is datetime.datetime) or None
-        self._records = Search(root, lambda it: it.fields and _ignores_unknown(it.kind)) or None
-
-        self.may_change = bool(self._models)
-        """The annotation has a model with unions or validators."""
-        self.watches_sending = bool(self._models or self._untyped or self._excluding or self._nesting or self._times)
-        self.watches_receiving = bool(self._constrained or self._records)
+        self.watches_sending = bool(self._models or self._text_keys or self._lossy)
+        self.watches_receiving = bool(self._constrained or self._closed)
 
     def sending(self, value: Any, message: bytes) -> None:
         """Raises `Malformed` if the value would arrive as another. `message` has its JSON."""
-        if self._models:
-            for shape, model in self._models.find(value):
-                if isinstance(model, shape.kind) and (change := _change_in(model, shape.kind)):
-                    raise Malformed(f"{self._what} would not arrive as it is: {change}")
+        for shape, values in self._lossy.columns(value) if self._lossy else ():
+            self._refuse(_lost_zone(values) if _has_times(shape) else _lost_fields(shape, values))
 
-        untyped = self._untyped
-        if untyped and _INTEGER_KEY.search(message) and any(_has_integer_keys(*it) for it in untyped.find(value)):
-            self._untyped = None
-            self._warn("has integer keys under Any, which arrive as strings: annotate them, as in dict[int, Any]")
+        for shape, model in self._models.find(value) if self._models else ():
+            if isinstance(model, shape.kind):
+                self._refuse(_change_in(model, shape.kind))
 
-        for shape, model in self._excluding.find(value, samples=True) if self._excluding else ():
-            if isinstance(model, shape.kind) and (names := _lost_by_exclusion(shape.kind, model)):
-                self._excluding = None
-                self._warn(f"has the excluded field {min(names)!r} of {shape.kind.__name__}, which does not travel")
-                break
+        if self._text_keys and _OTHER_KEY.search(message):
+            self._refuse(_lost_keys(self._dictionaries(value)))
 
-        if self._nesting and (inner := self._inner_subclass(self._nesting, value)):
-            self._nesting = None
-            self._warn(f"has a {inner}, whose further fields do not travel: annotate that class")
+    def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
+        """Raises `Malformed` if what `encode_by_name` has found in an argument matters under this annotation."""
+        if has_changing_model and self._models:
+            self._refuse("a union or a validator changes its model, and a proxy or a bound method names the field")
+        if has_other_keys and self._text_keys:
+            keys = itertools.chain.from_iterable(self._dictionaries(plain))
+            if any(_OTHER_KEY.match(f'"{it}":'.encode(errors="replace")) for it in keys):
+                self._refuse("some keys would become strings: annotate them, as in dict[int, Any], or use typed=False")
 
-        times = self._times.find(value, samples=True) if self._times else ()
-        if any(isinstance(getattr(it, "tzinfo", None), zoneinfo.ZoneInfo) for _, it in times):
-            self._times = None
-            self._warn("has a time zone, which arrives as a fixed offset: send its key too")
+    def _dictionaries(self, value: Any) -> Iterator[Mapping[Any, Any]]:
+        """The dictionaries in a value whose keys arrive as strings."""
+        for shape, values in self._text_keys.columns(value) if self._text_keys else ():
+            yield from (it for it in (values if shape.keys else _everything_in(values)) if isinstance(it, Mapping))
 
-    def _inner_subclass(self, models: Search, value: Any) -> str | None:
-        """pydantic dumps a model inside another as its annotated class, so the receiver never sees the other fields."""
-        for shape, model in models.find(value, samples=True):
-            kind = type(model)
-            if kind is shape.kind or not isinstance(model, shape.kind):
-                continue
-            has_more = kind.model_fields.keys() - shape.kind.model_fields.keys()
-            if has_more and not any(it is model for _, it in self._outermost.find(value, samples=True)):
-                return f"{kind.__name__} in place of {shape.kind.__name__}"
-        return None
+    def _refuse(self, change: str | None) -> None:
+        if change:
+            raise Malformed(f"{self._what} would not arrive as it is: {change}")
 
     def received(self, plain: Any, value: Any) -> None:
-        """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint."""
+        """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint or lacks a field of it."""
         for shape, member in self._constrained.find(value) if self._constrained else ():
             try:
                 self._checks[shape](member)
@@ -109,14 +98,9 @@ class Audit:
                 # The check was made for another type, such as the text that a validator parses.
                 continue
 
-        for shape, fields in self._records.find(plain, samples=True) if self._records else ():
-            if isinstance(fields, dict) and (names := fields.keys() - _known_keys(shape)):
-                self._records = None
-                self._warn(f"has arrived with the field {min(names)!r:.80}, which {shape.kind.__name__} does not have")
-                break
-
-    def _warn(self, text: str) -> None:
-        log.warning("%s %s", self._what, text)
+        for shape, values in self._closed.columns(plain) if self._closed else ():
+            if unknown := _unknown_field(shape, itertools.chain.from_iterable(it for it in values if type(it) is dict)):
+                raise Malformed(unknown)
 
     def _add_check(self, shape: Shape) -> bool:
         """msgspec makes these values, and knows nothing of pydantic's constraints."""
@@ -134,40 +118,130 @@ class Audit:
 
 
 def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
-    """Only the server knows if an argument becomes a model again, so this flags those that would then change."""
-    message, arrays = _values.encode(arguments)
-    changing = [name for name, value in arguments.items() if any(_change_in(it, type(it)) for it in _unstable(value))]
-    if changing:
-        message += _FLAGS + b"".join(_CHANGES if name in changing else _STAYS for name in arguments)
+    """Raises `Malformed` for what no annotation could keep. It flags what would change under some annotations.
+
+    Only the server knows if it converts the keys of an argument back, or makes a model of it again.
+    """
+    try:
+        message, arrays = _native.encode(arguments, _json.simplify, _json.key_text)
+        if not _OTHER_KEY.search(message):
+            return message, arrays
+    except TypeError:
+        # A name does not say whether its service is typed, and only a typed one can expect these values.
+        message, arrays = _values.encode(arguments)
+
+    keys = []
+    models = []
+    for name, value in arguments.items():
+        parts = list(_everything_in([value]))
+        outermost = [it for it in _everything_in([value], enters_models=False) if is_model(type(it))]
+        if lost := _lost_zone(parts) or next(filter(None, map(_lost_inside, outermost)), None):
+            raise Malformed(f"the argument {name!r} would not arrive as it is: {lost}")
+
+        keys.append(_lost_keys(it for it in parts if isinstance(it, Mapping)))
+        models.append(any(map(_changes_itself, outermost)))
+
+    if any(keys) or any(models):
+        message += b"".join(_ROW + b"".join(_CHANGES if it else _STAYS for it in row) for row in (keys, models))
     return message, arrays
 
 
-def is_flagged(message: bytes, name: str) -> bool:
-    """Returns true if `encode_by_name` has found that this argument would change."""
-    before = message.rstrip(_CHANGES + _STAYS)
-    if not before.endswith(_FLAGS):
-        return False
-    flags = dict(zip(_json.parse(message), message[len(before) :], strict=False))
-    return flags.get(name) == _CHANGES[0]
+def _changes_itself(model: Any) -> bool:
+    kind: Any = type(model)
+    return restorer_of(kind).may_change and _change_in(model, kind) is not None
 
 
-def _unstable(value: Any) -> Iterator[Any]:
-    """The outermost models in a value, if they have unions or validators."""
-    pending = [value] if "pydantic" in sys.modules else []
+def flags_in(message: bytes) -> dict[str, tuple[bool, bool]]:
+    """For each argument, whether `encode_by_name` has found keys that are no strings, and a model that would change."""
+    rows = message[len(message.rstrip(_ROW + _CHANGES + _STAYS)) :].split(_ROW)[1:]
+    if not rows:
+        return {}
+    keys, models = [b"", *rows][-2:]
+    return {
+        name: (keys[at : at + 1] == _CHANGES, models[at : at + 1] == _CHANGES)
+        for at, name in enumerate(_json.parse(message))
+    }
+
+
+def _everything_in(values: Iterable[Any], enters_models: bool = True) -> Iterator[Any]:
+    """These values and all inside them, whatever their annotations are. It may skip strings and numbers."""
+    pending = list(values)
     while pending:
-        value = pending.pop()
-        kind: Any = type(value)
-        if is_model(kind):
-            if restorer_of(kind).may_change:
-                yield value
-        elif isinstance(value, Mapping):
-            pending.append(list(value.values()))
-        elif isinstance(value, COLLECTIONS) and not _SCALARS.issuperset(map(type, value)):
-            pending += value
+        yield (value := pending.pop())
+        members: Iterable[Any] = ()
+        if isinstance(value, Mapping):
+            members = value.values()
+        elif isinstance(value, COLLECTIONS):
+            members = value
         elif isinstance(value, msgspec.Struct):
-            pending += msgspec.structs.astuple(value)
+            members = msgspec.structs.astuple(value)
+        elif dataclasses.is_dataclass(type(value)):
+            members = [getattr(value, it.name, None) for it in dataclasses.fields(value)]
+        elif enters_models and is_model(type(value)):
+            members = [*vars(value).values(), value.model_extra]
+        if not _SCALARS.issuperset(map(type, members)):
+            pending += members
+
+
+def _lost_keys(dictionaries: Iterable[Mapping[Any, Any]]) -> str | None:
+    kinds = set(map(type, itertools.chain.from_iterable(dictionaries)))
+    if name := min((it.__name__ for it in kinds if not issubclass(it, str)), default=None):
+        return f"keys of the type {name} would become strings: annotate them, as in dict[int, Any], or use typed=False"
+    return None
+
+
+def _has_times(shape: Shape) -> bool:
+    return (shape.keys or shape).kind in _TIMES
+
+
+def _lost_zone(values: Iterable[Any]) -> str | None:
+    """Looks at `values`, and at the keys of those that are dictionaries. A zone with one offset loses nothing."""
+    times = itertools.chain.from_iterable(it if isinstance(it, dict) else (it,) for it in values)
+    zones = (it.tzinfo for it in times if isinstance(it, _TIMES) and it.tzinfo is not None)
+    if any(it.utcoffset(None) is None for it in zones):
+        return "a time zone would become a fixed offset: send time.astimezone(datetime.UTC), and the zone's key"
+    return None
+
+
+def _lost_inside(model: Any) -> str | None:
+    """pydantic dumps a model inside another as its annotated class, so no receiver sees what that drops."""
+    kind: Any = type(model)
+    return next(filter(None, itertools.starmap(_lost_fields, _records_in(kind).columns(model))), None)
+
+
+@functools.lru_cache(maxsize=1024)
+def _records_in(kind: Any) -> Search:
+    return Search(restorer_of(kind).shape, _is_record)
+
+
+def _lost_fields(shape: Shape, values: list[Any]) -> str | None:
+    """What these values would lose when they arrive as the class of `shape`."""
+    others: set[Any] = set(map(type, values)) - {shape.kind}
+    for kind in others:
+        # pydantic makes a subclass of a generic model for each of its arguments.
+        origin = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
+        if shape.kind in kind.__mro__ and origin is not shape.kind:
+            return f"a {kind.__name__} would become a {shape.kind.__name__}: annotate that subclass"
+
+        names: Iterable[Any] = ()
+        if issubclass(kind, Mapping):
+            names = itertools.chain.from_iterable(it for it in values if type(it) is kind)
         elif dataclasses.is_dataclass(kind):
-            pending += [getattr(value, it.name, None) for it in dataclasses.fields(value)]
+            names = [it.name for it in dataclasses.fields(kind)]
+        elif is_model(kind):
+            names = kind.model_fields
+        if _drops_unknown(shape) and (unknown := _unknown_field(shape, names)):
+            return unknown
+
+    if is_model(shape.kind) and _may_exclude(shape.kind):
+        return _lost_exclusions(it for it in values if isinstance(it, shape.kind))
+    return None
+
+
+def _unknown_field(shape: Shape, names: Iterable[Any]) -> str | None:
+    if unknown := set(names).difference(_known_keys(shape)):
+        return f"{shape.kind.__name__} has no field {min(map(str, unknown))!r:.80}: annotate a class that has it"
+    return None
 
 
 def _is_constraint(metadata: object) -> bool:
@@ -197,23 +271,48 @@ def _reason(error: Any) -> str:
     return " at ".join([str(first["msg"]), *(f"`{it}`" for it in first["loc"][-1:] if isinstance(it, str))])
 
 
+@functools.lru_cache(maxsize=1024)
 def _may_exclude(kind: Any) -> bool:
     return any(it.exclude or it.exclude_if for it in kind.model_fields.values())
 
 
-def _lost_by_exclusion(kind: Any, model: Any) -> set[str]:
-    lost = set()
-    for name in kind.model_fields.keys() & model.model_fields_set:
-        field = kind.model_fields[name]
-        condition = field.exclude_if
-        value = vars(model).get(name)
-        if field.exclude or (condition and condition(value) and not _are_equal(value, field.default)):
-            lost.add(name)
-    return lost
+def _lost_exclusions(models: Iterable[Any]) -> str | None:
+    """The receiver gives an excluded field its default, so only another value is lost."""
+    for model in models:
+        kind: Any = type(model)
+        for name in kind.model_fields.keys() & model.model_fields_set if _may_exclude(kind) else ():
+            field = kind.model_fields[name]
+            value = vars(model).get(name)
+            if (field.exclude or (field.exclude_if and field.exclude_if(value))) and not _are_equal(
+                value, field.default
+            ):
+                return f"the excluded field {name!r} of {kind.__name__} does not travel: leave it unset"
+    return None
 
 
-def _ignores_unknown(kind: Any) -> bool:
-    return not is_model(kind) or kind.model_config.get("extra") != "allow"
+def _is_record(shape: Shape) -> bool:
+    """Returns true for a class that the receiver makes of its fields. `BaseModel` itself stands for any model."""
+    kind = shape.kind
+    if is_model(kind):
+        return is_model(kind.__base__) or bool(shape.fields)
+    return isinstance(kind, type) and (
+        bool(shape.fields)
+        or dataclasses.is_dataclass(kind)
+        or issubclass(kind, msgspec.Struct)
+        or hasattr(kind, "_fields")
+    )
+
+
+def _drops_unknown(shape: Shape) -> bool:
+    """A model can say what it does with unknown fields, or read them in code of its own."""
+    kind = shape.kind
+    if not _is_record(shape) or shape.options or shape.positions:
+        return False
+    if not is_model(kind):
+        return True
+    validators = kind.__pydantic_decorators__.model_validators.values()
+    reads_input = kind.__pydantic_custom_init__ or any(it.info.mode != "after" for it in validators)
+    return kind.model_config.get("extra") is None and not reads_input
 
 
 @functools.lru_cache(maxsize=1024)
@@ -222,23 +321,9 @@ def _known_keys(shape: Shape) -> Set[str | None]:
         return restorer_of(shape.kind).keys
     if issubclass(shape.kind, msgspec.Struct):
         return {*shape.kind.__struct_encode_fields__, shape.kind.__struct_config__.tag_field}
+    if dataclasses.is_dataclass(shape.kind):
+        return {it.name for it in dataclasses.fields(shape.kind)}
     return shape.fields.keys()
-
-
-def _has_integer_keys(shape: Shape, value: Any) -> bool:
-    if shape.keys:
-        return isinstance(value, Mapping) and int in map(type, value)
-
-    pending = [value]
-    while pending:
-        value = pending.pop()
-        if isinstance(value, Mapping):
-            if int in map(type, value):
-                return True
-            pending += value.values()
-        elif isinstance(value, COLLECTIONS):
-            pending += value
-    return False
 
 
 def _change_in(model: Any, kind: Any) -> str | None:
@@ -274,10 +359,6 @@ def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
         for name, extra in (sent.model_extra or {}).items():
             if name in shape.fields and not _are_equal(extra, vars(sent).get(name)):
                 return f"an extra field of that name would replace {path}.{name}: set the field by its alias"
-        if lost := _lost_by_exclusion(shape.kind, sent):
-            ours = [it for it in ours if it[0] not in lost]
-            if not ours:
-                return None
 
     changed = f"a validator or a serializer changes {path}: validating a valid value again must keep it"
     if not (ours and theirs) or isinstance(sent, Set):

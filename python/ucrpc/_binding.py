@@ -4,11 +4,12 @@ import math
 import time
 import types
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
-from . import _arrays, _audit, _device, _errno, _json, _layout, _native
-from ._arguments import Signature, TypedSignature
+from . import _arrays, _device, _errno, _json, _layout, _native
+from ._arguments import TypedSignature, UnknownSignature
 from ._caller import Caller, parent
+from ._decorators import signature_of
 from ._dtypes import Array
 from ._errors import Unimplemented, bad_request, bad_response
 from ._layout import Malformed
@@ -19,7 +20,7 @@ from ._service import Method, public_methods
 from ._steps import Steps
 from ._targets import by_path, to_targets
 
-_UNKNOWN = Signature(lambda **arguments: None)
+_UNKNOWN = UnknownSignature()
 
 # More bytes or more arrays than this travel in pieces.
 _MAX_WHOLE_BYTES = 64 << 20
@@ -45,6 +46,15 @@ def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
             error.args = named.args
 
 
+class _Declared(Method[..., Any]):
+    """A method of a proxy's class. It is never called."""
+
+    def __init__(self, path: str, function: Callable[..., Any]):
+        super().__init__(path, function)
+        self.signature = cast(TypedSignature, self._signature)
+        self.has_defaults = any(it.default is not it.empty for it in signature_of(function).parameters.values())
+
+
 class Binding:
     """Turns the arguments of a bound function into a call, and the reply into its result."""
 
@@ -68,6 +78,9 @@ class Binding:
 
         self._options = options.copy()
         self._into = self._options.pop("into", None)
+        self._lends = self._options.pop("lend", False)
+        # The class of a proxy need not be the server's, so its defaults may be others.
+        self._declared = method.signature if isinstance(method, _Declared) and method.has_defaults else None
 
         # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
         exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
@@ -75,6 +88,11 @@ class Binding:
         self._pieces_from = 0.0 if may_use_pieces else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
         self._is_bare = not (options or self._may_get_huge)
+
+    @property
+    def has_deadline(self) -> bool:
+        timeout = self._options.get("timeout")
+        return (self._caller._settings.timeout if timeout is None else timeout) not in (None, math.inf)
 
     def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         positional = self._signature.positional
@@ -85,24 +103,30 @@ class Binding:
             arguments |= kwargs
             if len(arguments) < len(args) + len(kwargs):
                 raise TypeError(f"{self.path} has got an argument both by position and by name")
+        if self._declared is not None:
+            arguments |= {name: it for name, it in self._declared.defaults.items() if name not in arguments}
 
         try:
             return self._signature.encode_arguments(arguments)
         except TypeError as error:
-            if self._signature is not _UNKNOWN:
-                _name_tensor(error, arguments)
-                raise
-            # A name does not say whether its service is typed, and only a typed one can expect these values.
-            return _audit.encode_by_name(arguments)
+            _name_tensor(error, arguments)
+            raise
 
-    def start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
-        """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result."""
+    def start(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], is_deferred: bool = False
+    ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
+        """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result.
+
+        `is_deferred` says that the caller goes on during the call, and so may change the arrays that it has passed.
+        """
         channel = self._caller._native or self._caller._reopen()
         message, arrays = self._encode(args, kwargs)
         packed = _native.pack(arrays) if arrays else None
         if self._is_bare and (packed or not arrays):
             return channel.call(self.path, message, None, parent(), packed), None
 
+        if is_deferred and packed is None and not self._lends:
+            arrays = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(arrays).items()}
         into = None if self._into is None else to_targets(self._into)
         uploads = packed is None and bool(arrays) and _needs_pieces(arrays)
         downloads = self._may_get_huge
@@ -239,10 +263,11 @@ class Proxy:
             raise TypeError(f"a proxy needs a class or a Protocol, not {interface!r}")
         self._arguments = (bind, interface, name, options)
 
-        for_streams = {key: value for key, value in options.items() if key != "into"}
+        check_names(options, CALL_OPTIONS - {"send"})
+        for_streams = {key: value for key, value in options.items() if key in STREAM_OPTIONS}
         for member in public_methods(interface):
-            # It is never called. Binding it to anything removes `self` from its signature.
-            method = Method(f"{name}/{member}", types.MethodType(getattr(interface, member), interface), typed=True)
+            # Binding the function to anything removes `self` from its signature.
+            method = _Declared(f"{name}/{member}", types.MethodType(getattr(interface, member), interface))
             setattr(self, member, bind(method, **(for_streams if method._signature.is_stream else options)))
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -85,7 +85,7 @@ def _produce(requests: Iterator[bytes], producer: Producer) -> None:
 
 def _start(binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
     """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
-    call = binding.start(args, kwargs)
+    call = binding.start(args, kwargs, is_deferred=True)
     if not isinstance(call, tuple):
         return _steps.start(call)
     call[0].start()
@@ -192,6 +192,7 @@ class Channel(Caller):
         """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
 
         It takes the options of `bind`. All its methods block, and `ucrpc.future` starts one without waiting.
+        A call sends the class's default arguments. Write `...` as the default to leave one to the server.
         """
         return cast(T, Proxy(self.bind, interface, name, options))
 

@@ -37,6 +37,7 @@ class Context(Received):
         "_response",
         "_result",
         "_sender",
+        "_written",
     )
 
     def __init__(self, request: _native.Request):
@@ -50,6 +51,7 @@ class Context(Received):
         self._is_in_pieces = False
         self._claim: _native.Claim | None = None
         self._has_written = False
+        self._written: list[Array] | None = None
         self._held: contextlib.ExitStack | None = None
 
     def _until_end(self) -> contextlib.ExitStack:
@@ -178,8 +180,8 @@ class Context(Received):
     def has_written(self) -> bool:
         """True once the call has begun to write to the arrays of the method's `into`.
 
-        If a call fails while this is false, those arrays are as they were. An interceptor can tell in this way
-        whether a model is still whole.
+        If a call fails while this is false, those arrays are as they were. Otherwise the service stops serving, as
+        `Service.method` describes.
         """
         return self._has_written
 

@@ -1,5 +1,6 @@
 """The `into` of a method, which lets a server receive into its own arrays."""
 
+import dataclasses
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, TypeAlias
@@ -7,6 +8,7 @@ from typing import Any, TypeAlias
 from . import _json, _native, _staging, _steps
 from ._arguments import Signature
 from ._context import Context, check_alive
+from ._damage import Damage
 from ._decorators import signature_of
 from ._errors import InvalidArgument, bad_request
 from ._layout import Malformed
@@ -19,8 +21,18 @@ from ._targets import by_path, to_targets
 Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
 
 
+@dataclasses.dataclass(frozen=True)
+class Into:
+    """The options of `Service.method` whose names end in `into`."""
+
+    choose: Chooser
+    is_exact: bool
+    may_be_partial: bool
+
+
 class Destination:
-    def __init__(self, path: str, choose: Chooser, method: Callable[..., Any], signature: Signature, is_exact: bool):
+    def __init__(self, path: str, into: Into, method: Callable[..., Any], signature: Signature, damage: Damage):
+        choose = into.choose
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
 
@@ -31,9 +43,12 @@ class Destination:
                 raise TypeError(f"into takes {it.name!r}, which is no parameter of its method")
 
         self.owner = Owner(path)
+        self.may_be_partial = into.may_be_partial
+        self._path = path
+        self._damage = damage
         self._choose = choose
         self._signature = signature
-        self._is_exact = is_exact
+        self._is_exact = into.is_exact
         self._defaults = {it.name: known[it.name].default for it in wanted if it.name in known}
 
     async def receive_whole(self, cx: Context, runner: Runner) -> None:
@@ -78,7 +93,22 @@ class Destination:
             if request.has_devices():
                 await runner.transfer(_staging.wait_for_readers(targets.values(), cx._check_awaited))
                 check_alive(cx._request)
-            cx._has_written = True
+
+        self._damage.check_load(self._path, targets.values())
+        cx._written = list(targets.values())
+        cx._has_written = bool(targets)
+        # A task or a traceback may keep the context, and must not keep the program's memory.
+        cx._until_end().callback(cx._written.clear)
+
+    def settle(self, cx: Context, has_succeeded: bool) -> None:
+        """Notes the end of a call, which must still own its memory."""
+        if not cx._written:
+            return
+        if has_succeeded:
+            # Without parameters, `into` means the same arrays each time, even if it makes new memory for them.
+            self._damage.repair(self._path, cx._written, is_complete=not self._defaults)
+        elif not self.may_be_partial:
+            self._damage.add(self._path, cx._written)
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
         """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""

@@ -1,4 +1,4 @@
-"""Keeps the package's threads out of torch while the interpreter shuts down.
+"""The end of the program: it waits for the calls of `future`, and then keeps the package's threads out of torch.
 
 Before 3.14, CPython ends a daemon thread with `pthread_exit` if it asks for the GIL by then. Most functions of torch
 release the GIL and take it back in a C++ destructor, where that aborts the process. So the exit first waits until our
@@ -7,18 +7,28 @@ threads have left torch, and they never continue. Failing their calls instead wo
 
 import asyncio
 import atexit
+import concurrent.futures
 import contextlib
 import os
 import sys
+import threading
 import time
 from collections.abc import Iterator
+from typing import Any
 
+from ._errors import Cancelled
 from ._logging import log
 from ._threads import new_lock
 
 # In seconds. A kernel may never end, such as a collective whose peer has died.
 _MAX_WAIT = 30.0
 _SILENT_WAIT = 2.0
+# Futures without a timeout are given up when none has ended for this many seconds.
+_MAX_IDLE = 10.0
+
+futures: dict[concurrent.futures.Future[Any], bool] = {}
+"""The futures that have not ended, or whose callbacks still run. The value is true if the call has a deadline."""
+_is_interrupted = False
 
 has_begun = False
 """From then on, no job of `_copiers.py` begins or reports its end."""
@@ -74,24 +84,65 @@ def _stop_threads() -> None:
             _all_leave_within(_MAX_WAIT - _SILENT_WAIT)
 
 
+def _finish_futures() -> None:
+    """Waits only for those that have started, because their callbacks could start others for ever."""
+    global _is_interrupted
+    if _is_interrupted or isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+        return
+    awaited = futures.copy()
+    try:
+        _wait_for(awaited)
+    except KeyboardInterrupt:
+        _is_interrupted = True
+        return
+
+    # No code of the program is left that could ask for these results.
+    errors = [it.exception() if it.done() else TimeoutError("it has no timeout, and no answer") for it in awaited]
+    if failures := [it for it in errors if it is not None and not isinstance(it, Cancelled)]:
+        log.warning("%d futures have failed during the exit, the first with %r", len(failures), failures[0])
+    for it in awaited:
+        futures.pop(it, None)
+
+
+def _wait_for(awaited: dict[concurrent.futures.Future[Any], bool]) -> None:
+    start = last_end = time.monotonic()
+    is_silent = True
+    while awaited and (any(awaited.values()) or time.monotonic() - last_end < _MAX_IDLE):
+        # A lock would not do under gevent, which takes a wait for another thread for a deadlock.
+        time.sleep(0.005)
+        left = {it: has_deadline for it, has_deadline in awaited.items() if it in futures}
+        if len(left) < len(awaited):
+            awaited, last_end = left, time.monotonic()
+        if awaited and is_silent and time.monotonic() - start > _SILENT_WAIT:
+            is_silent = False
+            log.warning("the exit waits for %d futures: Ctrl-C or close(cancel=True) skips that", len(awaited))
+
+
 class _AfterAtexit:
     """`atexit` drops its functions when it has called all, so those of the program can still send tensors."""
 
     # multiprocessing also drops them, without a call, when it starts a child.
-    _must_stop = False
+    _is_exiting = False
 
     def __call__(self) -> None:
-        self._must_stop = "torch" in sys.modules
+        self._is_exiting = True
 
     def __del__(self) -> None:
-        if self._must_stop:
-            _stop_threads()
+        if self._is_exiting:
+            _finish_futures()
+            if "torch" in sys.modules:
+                _stop_threads()
 
 
 def _after_fork() -> None:
+    futures.clear()
     _awaited.clear()
     _loops.clear()
 
 
 atexit.register(_AfterAtexit())
+# `concurrent.futures` uses this hook too. Unlike `atexit`, it runs in each child of multiprocessing, and before the
+# servers of this process close. It refuses a function once the exit has begun.
+with contextlib.suppress(RuntimeError):
+    threading._register_atexit(_finish_futures)  # type: ignore[attr-defined]
 os.register_at_fork(after_in_child=_after_fork)

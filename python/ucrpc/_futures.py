@@ -26,8 +26,13 @@ def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> co
     The call is queued by then, so no later call of this thread overtakes it on the way to the same server. That does
     not hold while it waits for another call that receives into the same memory, or if it has tensors on a GPU.
 
-    Its arrays are the caller's again when the future is done. The future counts as running, so it cannot be cancelled.
-    All callbacks run on one thread, and must not block.
+    The arrays of the arguments are copied first, unless they come from `freeze` or a `Region`, or the function has the
+    option `lend`. Those, and the arrays of `into`, are the caller's again when the future is done.
+
+    The future counts as running, so it cannot be cancelled. All callbacks run on one thread, and must not block.
+
+    A program that ends waits for its futures, each within its timeout. It gives up those without a timeout when none
+    has ended for 10 s. `Channel.close(cancel=True)` ends the wait, and so does Ctrl-C.
     """
     start = getattr(function, "_ucrpc_start", None)
     if start is None:
@@ -38,6 +43,7 @@ def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> co
     outcome.set_running_or_notify_cancel()
     with releasing_arrays:
         call = start(args, kwargs)
+    _exit.futures[outcome] = vars(function)["_ucrpc_binding"].has_deadline
     loop.call_soon_threadsafe(loop.create_task, _complete(call, outcome), context=contextvars.Context())
     return outcome
 
@@ -50,6 +56,8 @@ async def _complete(call: Coroutine[Any, Any, T], outcome: concurrent.futures.Fu
         outcome.set_exception(error)
     else:
         outcome.set_result(result)
+    finally:
+        _exit.futures.pop(outcome, None)
 
 
 def _background_loop() -> asyncio.AbstractEventLoop:

@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 from . import _arrays, _device, _metadata, _native, _staging
 from ._context import Context, Requests, current
+from ._damage import Damage
 from ._destination import Destination
 from ._errors import INTERNAL, Cancelled, RpcError
 from ._logging import log
@@ -36,6 +37,8 @@ class Handler:
     server_streaming: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
+    damage: Damage | None = None
+    """Set for all methods of a service in which a failed call can leave arrays partly written."""
     offer: Offer = Offer.NEVER
     pieces: Pieces | None = None
     """Set for the twin of a method whose arrays travel in pieces."""
@@ -57,6 +60,8 @@ class Handler:
         current.set(cx)
         try:
             if self._is_direct:
+                if self.damage is not None:
+                    self.damage.check()
                 response = self.function(request.message, cx)
                 if self.encode is not None:
                     response = self.encode(response, cx)
@@ -104,29 +109,36 @@ class Handler:
 
     async def _handle(self, cx: Context, runner: Runner) -> Any:
         """What interceptors enclose. Returns the message of the response, which may have left through `cx._sender`."""
-        message: Any = cx._request.message
-        if self.pieces is not None and not message:
-            message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
-        elif self.destination is not None:
-            await self.destination.receive_whole(cx, runner)
-        elif self.decode is not None:
-            messages = cx._request.take_messages() if self.client_streaming else None
-            message = self.decode(message) if messages is None else Requests(messages, self.decode)
+        has_succeeded = False
+        try:
+            message: Any = cx._request.message
+            if self.pieces is not None and not message:
+                message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
+            elif self.destination is not None:
+                await self.destination.receive_whole(cx, runner)
+            elif self.decode is not None:
+                messages = cx._request.take_messages() if self.client_streaming else None
+                message = self.decode(message) if messages is None else Requests(messages, self.decode)
 
-        result = self.function(message, cx)
+            if self.damage is not None and self.destination is None:
+                self.damage.check()
+            result = self.function(message, cx)
+            if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
+                result = await result
+            has_succeeded = True
+        finally:
+            # This happens before an interceptor releases its lock. A result that cannot leave damages nothing.
+            if self.destination is not None:
+                self.destination.settle(cx, has_succeeded)
+
         if self.server_streaming:
             return await self._stream(result, cx, runner)
-        if self.is_async:
-            result = await result
-
         response = result if self.encode is None else self.encode(result, cx)
         if self.pieces is not None:
             await self.pieces.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
         return response
 
     async def _stream(self, result: Any, cx: Context, runner: Runner) -> None:
-        if self.is_async and inspect.isawaitable(result):
-            result = await result
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
         iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
@@ -134,6 +146,8 @@ class Handler:
         sender = cx._open()
         try:
             async for item in iterator:
+                if self.damage is not None and self.destination is None:
+                    self.damage.check()
                 message = item if self.encode is None else self.encode(item, cx)
                 if _device.in_use and type(message) is list and _device.among(message):
                     message = await self._item_to_host(message, cx, runner)

@@ -39,7 +39,7 @@ def simplify(value: Any) -> Any:
         if hasattr(value, "__dlpack__"):
             raise
         raise TypeError(
-            f"{type(value).__name__} is neither JSON nor an array, and nothing is pickled: see typed=True"
+            f"{type(value).__name__} is neither JSON nor an array, and nothing is pickled: remove typed=False"
         ) from None
 
 

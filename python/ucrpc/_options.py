@@ -119,9 +119,13 @@ class CallOptions(StreamOptions, total=False):
       before it is sent. `Service.method` says which calls share the memory of a handler instead. A server that stores
       arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose
       dtype and shape nothing can check.
+
+    `lend`: `ucrpc.future` reads the arguments' arrays during the call instead of copying them first. Do not change them
+      until the future is done. Calls that wait never make that copy.
     """
 
     into: Mapping[str, ArrayLike] | None
+    lend: bool
 
 
 def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:

@@ -28,6 +28,8 @@ SUFFIX = ":pieces"
 _BATCH = _native.BATCH
 # A message of up to so many bytes is one piece.
 _SINGLE = 256 << 10
+# A message may exceed `max_message` by this many bytes, as a frame may, so that arrays of exactly that size fit.
+_ALLOWANCE = 64 << 10
 
 
 def _too_large(text: str) -> RpcError:
@@ -35,7 +37,7 @@ def _too_large(text: str) -> RpcError:
 
 
 def _check_size(size: int, limit: int, whose: str, failure: Callable[[str], RpcError]) -> None:
-    if size > limit:
+    if size > limit + _ALLOWANCE:
         raise failure(f"a message has {size} bytes with its arrays, and the {whose}'s max_message is {limit}: raise it")
 
 

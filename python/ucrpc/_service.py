@@ -1,6 +1,7 @@
 """Services that are made of functions, without a `.proto` file."""
 
 import abc
+import dataclasses
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Mapping
@@ -9,12 +10,12 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 from . import _json
 from ._arguments import Signature, TypedSignature
 from ._context import Context
-from ._decorators import is_async, signature_of
-from ._destination import Chooser, Destination
+from ._damage import Damage
+from ._decorators import is_async
+from ._destination import Chooser, Destination, Into
 from ._errors import bad_request
 from ._handler import Handler
 from ._layout import Malformed
-from ._logging import log
 from ._served_pieces import Offer
 
 P = ParamSpec("P")
@@ -34,7 +35,7 @@ class Servable(abc.ABC):
 class Method(Generic[P, R_co]):
     """A function that `Service.method` has added. Calling it runs the function here, and `bind` makes it remote."""
 
-    def __init__(self, path: str, function: Callable[P, R_co], *, typed: bool = False):
+    def __init__(self, path: str, function: Callable[P, R_co], *, typed: bool = True):
         functools.update_wrapper(self, function)
         self._path = path
         self._function = function
@@ -43,8 +44,8 @@ class Method(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)
 
-    def _handler(self, into: Chooser | None, is_exact: bool) -> Handler:
-        destination = None if into is None else Destination(self._path, into, self._function, self._signature, is_exact)
+    def _handler(self, into: Into | None, damage: Damage) -> Handler:
+        destination = None if into is None else Destination(self._path, into, self._function, self._signature, damage)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
             return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
@@ -81,45 +82,33 @@ def _is_instance_method(member: Any) -> bool:
     return not isinstance(member, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(member))
 
 
-def _compare_defaults(declared: Callable[..., Any], served: Callable[..., Any], path: str) -> None:
-    """A caller sends only the arguments that it was given, so a default in the interface is never used."""
-    ours = signature_of(served).parameters
-    for name, it in signature_of(declared).parameters.items():
-        if (
-            name in ours
-            and it.default is not it.empty
-            and it.default is not ...
-            and repr(it.default) != repr(ours[name].default)
-        ):
-            log.warning("%s ignores the interface's default for %r, which differs from its own", path, name)
-
-
 class Service(Servable):
     """A service whose methods are functions. `name` is its full name, such as "demo.Model".
 
-    With `typed`, arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
+    Arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
 
     - An integer becomes a `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
     - A `NamedTuple` travels by position, so both sides need its fields in the same order.
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
     - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
       a call by name, the sender tries the value's own class, and the server refuses it if it expects such a model.
+    - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
     - Private attributes do not travel, and a `SecretStr` raises `TypeError`.
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.
 
-    Otherwise values arrive in JSON's form: tensors as NumPy's arrays, tuples as lists, and keys as strings.
-    Dataclasses, models and sets are refused, and the server logs one warning about the annotations that cannot hold.
+    With `typed=False`, values arrive in JSON's form whatever their annotations say: tensors as NumPy's arrays, tuples
+    as lists, and keys as strings. Dataclasses, models and sets are then refused.
     """
 
-    def __init__(self, name: str, *, typed: bool = False):
+    def __init__(self, name: str, *, typed: bool = True):
         if not name or "/" in name:
             raise ValueError(f"{name!r} is no name for a service: write package.Service")
         self._name = name
         self._is_typed = typed
         self._handlers: dict[str, Handler] = {}
-        self._misleading: list[str] = []
+        self._damage = Damage()
 
     @classmethod
     def of(
@@ -130,11 +119,12 @@ class Service(Servable):
         interface: type | None = None,
         into: Mapping[str, Chooser] | None = None,
         exact_into: bool = False,
+        partial_into: bool = False,
     ) -> Self:
-        """A typed service with all public methods of an object, or only with those that the class `interface` has.
+        """A service with all public methods of an object, or only with those that the class `interface` has.
 
-        `into` maps names of methods to functions, as `Service.method` takes them, and `exact_into` holds for all.
-        The object's default arguments apply, and the log has a warning for each that differs from the interface's.
+        `into` maps names of methods to functions, as `Service.method` takes them. `exact_into` and `partial_into` hold
+        for all of them.
         """
         if isinstance(target, type):
             raise TypeError(f"a service needs an instance of {target.__name__}, not the class")
@@ -144,30 +134,39 @@ class Service(Servable):
         if not isinstance(into, Mapping) or not into.keys() <= set(members):
             raise TypeError(f"into must be a dictionary whose keys are among the methods {', '.join(members)}")
 
-        service = cls(name, typed=True)
+        service = cls(name)
         for member in members:
-            service._add(
-                Method(f"{name}/{member}", getattr(target, member), typed=True)._handler(into.get(member), exact_into)
-            )
-            if interface is not None:
-                _compare_defaults(getattr(interface, member), getattr(target, member), f"{name}/{member}")
+            options = Into(into[member], exact_into, partial_into) if member in into else None
+            service._add(Method(f"{name}/{member}", getattr(target, member))._handler(options, service._damage))
         return service
 
     @overload
     def method(
-        self, function: Callable[P, R], /, *, into: Chooser | None = None, exact_into: bool = False
+        self,
+        function: Callable[P, R],
+        /,
+        *,
+        into: Chooser | None = None,
+        exact_into: bool = False,
+        partial_into: bool = False,
     ) -> Method[P, R]: ...
     @overload
     def method(
-        self, /, *, into: Chooser | None = None, exact_into: bool = False
+        self, /, *, into: Chooser | None = None, exact_into: bool = False, partial_into: bool = False
     ) -> Callable[[Callable[P, R]], Method[P, R]]: ...
     def method(
-        self, function: Callable[..., Any] | None = None, /, *, into: Chooser | None = None, exact_into: bool = False
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        into: Chooser | None = None,
+        exact_into: bool = False,
+        partial_into: bool = False,
     ) -> Any:
         """Adds a function whose arguments and result travel as JSON, with arrays and `bytes` anywhere inside.
 
         It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
-        `NDArray[np.float32]` fail the call. A typed service raises `TypeError` for an annotation that cannot travel.
+        `NDArray[np.float32]` fail the call. An annotation that cannot travel raises `TypeError` here.
 
         A decorator with `functools.wraps` keeps the function async or streaming if its source shows that the wrapper
         returns the function's result unchanged. Any other wrapper must itself be `async def` or a generator for that.
@@ -178,7 +177,9 @@ class Service(Servable):
         - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
           written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
           parameter that it names, and so does another value there that does not fit an annotation without classes.
-          A later failure may leave the arrays partly written, as `Context.has_written` shows.
+        - If the transfer or the function fails after that, the service's other methods raise `Unavailable` until calls
+          have loaded those arrays again. `partial_into` declares such partial writes harmless, as in a cache whose
+          function marks a page as valid.
         - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
           other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
           The first wait of more than 1 s gets a warning in the log.
@@ -209,11 +210,10 @@ class Service(Servable):
           is more.
         """
         if function is None:
-            return functools.partial(self.method, into=into, exact_into=exact_into)
+            return functools.partial(self.method, into=into, exact_into=exact_into, partial_into=partial_into)
 
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handler(into, exact_into))
-        self._misleading += [f"{name!r} of {function.__name__}" for name in method._signature.misleading]
+        self._add(method._handler(None if into is None else Into(into, exact_into, partial_into), self._damage))
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
@@ -227,9 +227,7 @@ class Service(Servable):
         self._handlers[handler.path] = handler
 
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
-        if self._misleading:
-            # With `-W error`, the module `warnings` would stop a program that works.
-            names = ", ".join(self._misleading)
-            log.warning("%s needs typed=True for these values to arrive as annotated: %s", self._name, names)
-            self._misleading.clear()
-        return self._name, list(self._handlers.values())
+        handlers = list(self._handlers.values())
+        if any(it.destination and not it.destination.may_be_partial for it in handlers):
+            handlers = [dataclasses.replace(it, damage=self._damage) for it in handlers]
+        return self._name, handlers

@@ -10,13 +10,10 @@ import sys
 import types
 import typing
 from collections import abc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Set
 from typing import Any
 
 import msgspec
-
-# The items of a collection are mostly alike, so a warning needs to look only at so many.
-_SAMPLES = 32
 
 COLLECTIONS = (list, tuple, set, frozenset, collections.deque)
 _ABSTRACT_COLLECTIONS = (abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet, abc.Collection)
@@ -65,6 +62,31 @@ class Shape:
             yield from ((key, self.items, it) for key, it in value.items())
         elif self.items and not self.keys and isinstance(value, COLLECTIONS):
             yield from ((index, self.items, it) for index, it in enumerate(value))
+
+    def columns(self, values: list[Any], parts: Set["Shape"]) -> Iterable[tuple["Shape", list[Any]]]:
+        """The members of all `values` that have one of the shapes `parts`, grouped by their shapes.
+
+        The items of a collection are mostly of one type, and then no Python code runs for each of them.
+        """
+        kinds = set(map(type, values))
+        fields = [(name, it) for name, it in self.fields.items() if it in parts]
+        if len(self.options) == 1 and not is_root_model(self.kind):
+            return [(self.options[0], [it for it in values if it is not None])]
+        if fields and kinds == {dict}:
+            return [(shape, [it[name] for it in values if name in it]) for name, shape in fields]
+        if fields and kinds == {self.kind}:
+            return [(shape, [getattr(it, name, None) for it in values]) for name, shape in fields]
+        if self.items and self.keys and kinds == {dict}:
+            return [(self.items, list(itertools.chain.from_iterable(map(dict.values, values))))]
+        if self.items and not self.keys and kinds.issubset(COLLECTIONS):
+            return [(self.items, list(itertools.chain.from_iterable(values)))]
+
+        groups = collections.defaultdict(list)
+        for value in values:
+            for _, shape, member in self.members(value):
+                if shape in parts:
+                    groups[shape].append(member)
+        return groups.items()
 
     def _is_class_of(self, value: Any) -> bool:
         return self.kind in type(value).__mro__
@@ -174,21 +196,20 @@ class Search:
             new = set(holders[pending.pop()]) - self.above
             self.above |= new
             pending += new
+        self._visited = self.above | self._wanted
 
     def __bool__(self) -> bool:
         return bool(self._wanted)
 
-    def find(self, value: Any, samples: bool = False) -> Iterator[tuple[Shape, Any]]:
-        """With `samples`, only the first items of each collection are searched, so that its length costs nothing."""
-        pending = [(self._root, value)]
+    def columns(self, value: Any) -> Iterator[tuple[Shape, list[Any]]]:
+        """All wanted parts of the value, in lists that have one shape each."""
+        pending = [(self._root, [value])]
         while pending:
-            shape, value = pending.pop()
+            shape, values = pending.pop()
             if shape in self._wanted:
-                yield shape, value
-            if shape not in self.above:
-                continue
+                yield shape, values
+            if shape in self.above:
+                pending += [it for it in shape.columns(values, self._visited) if it[1]]
 
-            limit = _SAMPLES if samples and shape.items else None
-            for _, part, member in itertools.islice(shape.members(value), limit):
-                if part in self.above or part in self._wanted:
-                    pending.append((part, member))
+    def find(self, value: Any) -> Iterator[tuple[Shape, Any]]:
+        return ((shape, it) for shape, values in self.columns(value) for it in values)

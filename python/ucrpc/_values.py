@@ -115,7 +115,10 @@ class Converter:
                 _check(part)
         except (NameError, TypeError) as error:
             remedy = " A union of models can be a field of another model." if "custom type" in str(error) else ""
-            raise TypeError(f"{what} cannot arrive as {inspect.formatannotation(hint)}: {error}{remedy}") from None
+            remedy += " A Service with typed=False ignores such annotations."
+            raise TypeError(
+                f"{what} cannot arrive as {inspect.formatannotation(hint)}: {str(error).rstrip('.')}.{remedy}"
+            ) from None
 
         self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
         self.may_copy = self.has_models or any(isinstance(it, kinds.ByteArrayType) for it in parts)

@@ -27,6 +27,15 @@ pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 pub use crate::wire::sequence::check_sequence;
 
+/// Runs `f` so that its calls continue W3C's trace in a request's `metadata`, for a handler that runs outside its server's polls.
+pub fn in_trace_of<R>(metadata: &crate::Metadata, f: impl FnOnce() -> R) -> R {
+    use crate::call::TraceContext;
+    let mut context = TraceContext::of(metadata);
+    TraceContext::swap(&mut context);
+    let _restore = std::mem::DropGuard::new(context, |mut former| TraceContext::swap(&mut former));
+    f()
+}
+
 /// The frames of brpc's protocol, and the state machine of a stream.
 pub mod wire {
     pub use crate::wire::error::{BadFrame, EncodeError, MetaError, WireError};

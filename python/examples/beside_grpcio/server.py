@@ -44,7 +44,7 @@ def main() -> None:
 
         # This is all that ucrpc adds to the server.
         if arguments.ucrpc:
-            tensors = ucrpc.Service("demo.Tensors", typed=True)
+            tensors = ucrpc.Service("demo.Tensors")
             tensors.method(predict)
             addresses.append(stack.enter_context(ucrpc.Server(arguments.ucrpc, tensors, workers=WORKERS)).address)
 

@@ -1,0 +1,130 @@
+"""A future carries the values that its arguments had, and the end of the program waits for it."""
+
+import signal
+import subprocess
+import sys
+import threading
+import time
+import tracemalloc
+from collections.abc import Iterator
+
+import numpy as np
+import pytest
+from support import PATIENCE, listen_address, run_script, until
+
+import ucrpc
+from ucrpc._dtypes import Array
+
+NAME = "test.Log"
+
+
+class Log:
+    def __init__(self) -> None:
+        self.recorded = 0
+        self.is_open = threading.Event()
+
+    def extremes(self, batch: list[Array]) -> set[int]:
+        return {int(value) for it in batch for value in (it.min(), it.max())}
+
+    def record(self, batch: Array) -> None:
+        time.sleep(0.01)
+        self.recorded += 1
+
+    def hold(self) -> None:
+        self.is_open.wait(PATIENCE)
+
+
+@pytest.fixture
+def served(transport: str) -> Iterator[tuple[Log, str]]:
+    log = Log()
+    with ucrpc.Server(listen_address(transport), ucrpc.Service.of(log, NAME)) as server:
+        yield log, server.address
+        log.is_open.set()
+
+
+@pytest.mark.usefixtures("size")
+@pytest.mark.parametrize("length", [1 << 10, 1 << 16, 1 << 22])
+def test_each_future_carries_the_values_of_its_own_step(served: tuple[Log, str], length: int) -> None:
+    remote = ucrpc.Channel(served[1], timeout=PATIENCE).proxy(Log, NAME)
+    batch = np.empty(length, np.uint8)
+    futures = []
+    for step in range(10):
+        batch[:] = step
+        futures.append(ucrpc.future(remote.extremes, [batch, batch[::2]]))
+    assert [it.result() for it in futures] == [{step} for step in range(10)]
+
+
+@pytest.mark.parametrize("source", ["copied", "lent", "frozen", "region"])
+def test_only_ordinary_arrays_are_copied(served: tuple[Log, str], source: str) -> None:
+    log, address = served
+    remote = ucrpc.Channel(address, timeout=PATIENCE).proxy(Log, NAME, lend=source == "lent")
+    batch = ucrpc.Region(4 << 20).empty(4 << 20, "uint8") if source == "region" else np.ones(4 << 20, np.uint8)
+    batch = ucrpc.freeze({"x": batch})["x"] if source == "frozen" else batch
+    # The server is in this process, and must not allocate meanwhile.
+    ucrpc.future(remote.hold)
+
+    tracemalloc.start()
+    future = ucrpc.future(remote.record, batch)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    log.is_open.set()
+    assert future.result() is None and (peak >= batch.nbytes) == (source == "copied")
+
+
+def test_a_trainer_sends_a_gibibyte_and_goes_on() -> None:
+    state = [np.ones(8 << 20, np.int64) for _ in range(16)]
+    with ucrpc.Server(listen_address("tcp"), ucrpc.Service.of(Log(), NAME)) as server:
+        future = ucrpc.future(ucrpc.Channel(server.address, timeout=5 * PATIENCE).proxy(Log, NAME).extremes, state)
+        for layer in reversed(state):
+            layer[-1] = 2
+        assert future.result() == {1}
+
+
+SENDER = """
+import atexit, multiprocessing, sys, numpy, ucrpc
+
+def send():
+    with ucrpc.Channel(sys.argv[1], timeout=60) as channel:
+        for _ in range(20):
+            ucrpc.future(channel.bind("test.Log/record"), batch=numpy.zeros(1 << 20, "uint8"))
+"""
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        "send()",
+        "atexit.register(send)",
+        "multiprocessing.get_context('fork').Process(target=send).start()",
+    ],
+)
+def test_the_exit_waits_for_futures(served: tuple[Log, str], ending: str) -> None:
+    log, address = served
+    # A thread cannot start during the exit, so the first future must come before that.
+    first = f"ucrpc.future(ucrpc.Channel(sys.argv[1], timeout=60).bind('{NAME}/extremes'), batch=[]).result()\n"
+    run_script(SENDER + (first if "atexit" in ending else "") + ending, address)
+    assert log.recorded == 20
+
+
+HOLDER = """
+import sys, ucrpc
+ucrpc._exit._MAX_IDLE, ucrpc._exit._SILENT_WAIT = {idle}, 0.1
+channel = ucrpc.Channel(sys.argv[1], timeout={timeout})
+ucrpc.future(channel.bind("test.Log/hold"))
+"""
+
+
+@pytest.mark.parametrize(("timeout", "error"), [(None, "no timeout, and no answer"), (0.5, "DeadlineExceeded")])
+def test_the_exit_gives_up_a_stuck_peer_and_says_so(served: tuple[Log, str], timeout: float | None, error: str) -> None:
+    assert error in run_script(HOLDER.format(idle=0.05, timeout=timeout), served[1], timeout=PATIENCE / 2).stderr
+
+
+def test_a_program_can_leave_at_once(served: tuple[Log, str]) -> None:
+    program = HOLDER.format(idle=PATIENCE, timeout=PATIENCE)
+    assert "failed" not in run_script(program + "channel.close(cancel=True)", served[1], timeout=PATIENCE / 2).stderr
+
+    with subprocess.Popen([sys.executable, "-c", program, served[1]], stderr=subprocess.PIPE, text=True) as child:
+        assert child.stderr and "the exit waits for 1 futures" in child.stderr.readline()
+        child.send_signal(signal.SIGINT)
+        until(lambda: child.poll() is not None)
+        assert "Traceback" not in child.stderr.read() and not served[0].is_open.is_set()
