@@ -1,21 +1,28 @@
 //! Writes the code of a service: client, trait and server. prost-build formats it.
 
-use std::fmt::Write as _;
+use std::{collections::VecDeque, fmt::Write as _};
 
 use prost_build::{Method, Service, ServiceGenerator};
-use prost_types::{FileDescriptorSet, method_options::IdempotencyLevel};
+use prost_types::method_options::IdempotencyLevel;
 
-/// Generates the code of services.
+use crate::{graph::Graph, layout::Layouts, load::File, required::Checks};
+
+/// Generates the code of services, and adds the checks to that of messages.
 #[derive(Debug)]
 pub(crate) struct Generator {
     pub(crate) client: bool,
     pub(crate) server: bool,
     /// All files, if servers embed their descriptors.
-    pub(crate) files: Option<FileDescriptorSet>,
+    pub(crate) files: Option<Vec<File>>,
+    pub(crate) graph: Graph,
+    pub(crate) layouts: Layouts,
+    pub(crate) checks: Checks,
+    /// The package of each file that prost has not finished yet, in its order.
+    pub(crate) packages: VecDeque<String>,
 }
 
 /// Methods that every client has. An rpc of this name gets an underscore.
-const TAKEN_IN_CLIENT: [&str; 4] = ["new", "connect", "connect_lazy", "caller"];
+const TAKEN_IN_CLIENT: [&str; 5] = ["new", "connect", "connect_lazy", "caller", "clone"];
 
 impl ServiceGenerator for Generator {
     fn generate(&mut self, service: Service, buf: &mut String) {
@@ -23,7 +30,16 @@ impl ServiceGenerator for Generator {
             write_client(&service, buf);
         }
         if self.server {
-            write_server(&service, self.files.as_ref(), buf);
+            let layout = |method: &Method| self.layouts.expression(&self.graph, &method.input_proto_type);
+            let layouts: Vec<_> = service.methods.iter().map(layout).collect();
+            write_server(&service, self.files.as_deref(), &layouts, buf);
+        }
+    }
+
+    /// prost calls this after each file, with all the code that its package has so far.
+    fn finalize(&mut self, buf: &mut String) {
+        if let Some(package) = self.packages.pop_front().filter(|package| !self.packages.contains(package)) {
+            self.checks.add_to(buf, &self.graph, &package);
         }
     }
 }
@@ -39,7 +55,7 @@ macro_rules! put {
 const ALLOW: &str = "    #![allow(unused_imports, unused_variables, unused_mut, dead_code, missing_docs, unreachable_pub, clippy::all)]";
 
 fn write_client(service: &Service, buf: &mut String) {
-    let (name, module, full) = (&service.name, module_name(service), full_name(service));
+    let (name, module, full) = (&service.name, module_name(&service.name), full_name(service));
     put!(buf, "/// Client of the service `{full}`.");
     put!(buf, "pub mod {module}_client {{");
     put!(buf, "{ALLOW}");
@@ -114,8 +130,8 @@ fn write_call(full: &str, method: &Method, buf: &mut String) {
     put!(buf, "        }}");
 }
 
-fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut String) {
-    let (name, module, full) = (&service.name, module_name(service), full_name(service));
+fn write_server(service: &Service, files: Option<&[File]>, layouts: &[Option<String>], buf: &mut String) {
+    let (name, module, full) = (&service.name, module_name(&service.name), full_name(service));
     put!(buf, "/// Server side of the service `{full}`.");
     put!(buf, "pub mod {module}_server {{");
     put!(buf, "{ALLOW}");
@@ -147,6 +163,7 @@ fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut 
         put!(buf, "            ::core::option::Option::Some(b\"{}\")", set.escape_ascii());
         put!(buf, "        }}");
     }
+    write_layouts(layouts, buf);
     put!(buf, "        fn call(");
     put!(buf, "            &self,");
     put!(buf, "            method: rpc::MethodId,");
@@ -162,6 +179,24 @@ fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut 
     put!(buf, "        }}");
     put!(buf, "    }}");
     put!(buf, "}}");
+}
+
+/// Writes `Service::request_layout`, if a method has one.
+fn write_layouts(layouts: &[Option<String>], buf: &mut String) {
+    if layouts.iter().all(Option::is_none) {
+        return;
+    }
+    put!(buf, "        fn request_layout(");
+    put!(buf, "            &self,");
+    put!(buf, "            method: rpc::MethodId,");
+    put!(buf, "        ) -> ::core::option::Option<&'static rpc::RequestLayout> {{");
+    put!(buf, "            match method.0 {{");
+    for (at, layout) in layouts.iter().enumerate().filter_map(|(at, layout)| Some((at, layout.as_ref()?))) {
+        put!(buf, "                {at} => ::core::option::Option::Some(const {{ &{layout} }}),");
+    }
+    put!(buf, "                _ => ::core::option::Option::None,");
+    put!(buf, "            }}");
+    put!(buf, "        }}");
 }
 
 fn write_descriptor(service: &Service, full: &str, buf: &mut String) {
@@ -274,10 +309,10 @@ fn full_name(service: &Service) -> String {
 }
 
 /// The service's name in snake case, as prost names modules.
-fn module_name(service: &Service) -> String {
+pub(crate) fn module_name(service: &str) -> String {
     let mut out = String::new();
     let mut previous: Option<char> = None;
-    let mut letters = service.name.trim_start_matches("r#").chars().peekable();
+    let mut letters = service.trim_start_matches("r#").chars().peekable();
     while let Some(letter) = letters.next() {
         let after_lower = previous.is_some_and(|c| c.is_lowercase() || c.is_ascii_digit());
         let ends_acronym =

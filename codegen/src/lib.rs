@@ -32,27 +32,80 @@
 //! **Text that is not UTF-8.** C++ programs with proto2 may put any bytes into `string` fields. Such a message is refused, unless the
 //! field is `bytes` in your copy of the `.proto` file, which changes nothing on the wire. [`Builder::strings_as_bytes`] does the same.
 //!
+//! **Required fields.** Decoding a message fails if it lacks a `required` field, at any depth, or if a required enum has a number that
+//! the enum does not declare. The error names the field. This also holds for prost's `decode` and `merge`.
+//!
+//! **Extensions** become fields of the message that they extend, if one call of `compile` reads both. An extension that gets no code,
+//! such as one of a message from [`Builder::extern_path`], causes a warning. Custom options get none.
+//!
+//! **Names.** If two fields would have the same name in Rust, such as `poolId` and `pool_id`, one gets its number as a suffix:
+//! `pool_id_1`. A field whose name is already in snake case keeps it. If two types or rpcs would, the error names both.
+//! A client's method for the rpc `New`, `Connect`, `ConnectLazy`, `Caller` or `Clone` ends with an underscore.
+//!
 //! **Editions.** Files with `edition = "2023";` are read by `protoc` only. Give `compile_protos` the descriptor set that it makes:
 //! `protoc --include_imports --include_source_info -o api.binpb api.proto`.
 
 #![forbid(unsafe_code)]
 
+mod editions;
 mod embed;
+mod extensions;
 mod generator;
+mod graph;
+mod layout;
 mod load;
+mod locate;
 mod names;
+mod repairs;
+mod required;
+mod rust_names;
 mod set;
+mod similar;
 mod source;
+mod walk;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use prost_build::Module;
-use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FileDescriptorProto, FileDescriptorSet,
+    field_descriptor_proto::Type,
+};
+
+use crate::{graph::Graph, layout::Layouts, required::Checks, rust_names::Naming, source::CustomOptions};
+
+/// What the command line tool and the Python package need of the loader. It is no API.
+#[doc(hidden)]
+pub mod __private {
+    use std::{io, path::PathBuf};
+
+    use prost::Message;
+    use prost_types::FileDescriptorSet;
+
+    use crate::{load::load, set::Set, similar, source::CustomOptions};
+
+    /// Reads files in the form that `ucrpc-json` takes.
+    pub fn read_for_json(protos: &[PathBuf], includes: &[PathBuf]) -> io::Result<FileDescriptorSet> {
+        let schema = load(protos, includes, CustomOptions::Dropped)?;
+        Ok(FileDescriptorSet { file: schema.files.iter().map(similar::for_json).collect() })
+    }
+
+    /// Reads files into a serialized set, with their custom options. A JSON name that a field has not chosen may differ from `protoc`'s.
+    pub fn read_with_options(protos: &[PathBuf], includes: &[PathBuf]) -> io::Result<Vec<u8>> {
+        let files = load(protos, includes, CustomOptions::Kept)?.files.into_iter().map(|file| file.declared).collect();
+        Ok(Set { files, for_json: None }.encode_to_vec())
+    }
+
+    /// The name by which other files import `file`.
+    pub fn import_name(file: &std::path::Path, includes: &[PathBuf]) -> io::Result<PathBuf> {
+        crate::locate::import_name(includes, file)
+    }
+}
 
 /// Compiles `.proto` files with the defaults of [`configure`]. `includes` are the directories in which imports are found. Each file must
-/// be inside one of them.
+/// be inside one of them, and may also be named as an import would name it.
 ///
 /// # Errors
 ///
@@ -68,14 +121,42 @@ pub fn compile_protos(protos: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]
 ///
 /// If a file cannot be read or is not valid.
 pub fn read_protos(protos: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -> io::Result<FileDescriptorSet> {
-    load::load(protos, includes)
+    let schema = load::load(protos, includes, CustomOptions::Dropped)?;
+    Ok(FileDescriptorSet { file: schema.files.into_iter().map(|file| file.proto).collect() })
 }
 
 /// Returns a builder with the defaults: it generates clients and servers into `OUT_DIR`.
 pub fn configure() -> Builder {
     let mut config = prost_build::Config::new();
     config.bytes(["."]).include_file(ALL);
-    Builder { client: true, server: true, descriptors: false, rerun: true, out_dir: None, as_bytes: Vec::new(), config }
+    Builder {
+        client: true,
+        server: true,
+        descriptors: false,
+        rerun: true,
+        out_dir: None,
+        as_bytes: Vec::new(),
+        elsewhere: Extern(vec![".google.protobuf".to_owned()]),
+        config,
+    }
+}
+
+/// Where generated code finds prost.
+const PROST_PATH: &str = "::ucrpc::__generated::prost";
+
+/// The packages and messages whose code is not generated, because it exists elsewhere.
+#[derive(Debug)]
+struct Extern(Vec<String>);
+
+impl Extern {
+    fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|path| is_within(name, path))
+    }
+}
+
+/// Returns true if the full `name` is `path`, or is declared inside it.
+fn is_within(name: &str, path: &str) -> bool {
+    name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// The file with a module for each package, which `include_proto!()` includes.
@@ -113,6 +194,7 @@ pub struct Builder {
     rerun: bool,
     out_dir: Option<PathBuf>,
     as_bytes: Vec<String>,
+    elsewhere: Extern,
     config: prost_build::Config,
 }
 
@@ -150,7 +232,9 @@ impl Builder {
 
     /// Uses the Rust type or module `rust` for `proto` (for example `.package.Message`) instead of generating it.
     pub fn extern_path(mut self, proto: impl Into<String>, rust: impl Into<String>) -> Self {
-        self.config.extern_path(proto, rust);
+        let proto = proto.into();
+        self.config.extern_path(&proto, rust);
+        self.elsewhere.0.push(proto);
         self
     }
 
@@ -183,30 +267,49 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// If a file cannot be read or is not valid, or the output cannot be written.
+    /// If a file cannot be read or is not valid, if two declarations would have the same name in Rust, or if the output cannot be written.
     pub fn compile(mut self, protos: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -> io::Result<()> {
-        let mut files = load::load(protos, includes)?;
-        // Clients see the fields as they are declared.
-        let declared = self.descriptors.then(|| files.clone());
-        for file in &mut files.file {
-            let package = if file.package().is_empty() { String::new() } else { format!(".{}", file.package()) };
-            file.message_type.iter_mut().for_each(|message| self.change_strings(&package, message));
-        }
+        let schema = load::load(protos, includes, CustomOptions::Dropped)?;
         if self.rerun {
-            for path in protos.iter().map(AsRef::as_ref).chain(includes.iter().map(AsRef::as_ref)) {
-                println!("cargo:rerun-if-changed={}", path.display());
-            }
+            schema.paths.iter().for_each(|path| println!("cargo:rerun-if-changed={}", path.display()));
         }
-        let packages: Vec<String> = files.file.iter().map(|file| file.package().to_owned()).collect();
+        let mut files: Vec<_> = schema.files.iter().map(|file| file.proto.clone()).collect();
+        for warning in extensions::move_into_messages(&mut files, &self.elsewhere) {
+            println!("cargo:warning={warning}");
+        }
+        repairs::resolve_aliases(&mut files);
+        for file in &mut files {
+            repairs::clean_comments(file);
+            walk::change_messages(file, |at, message| self.change_strings(&at.name, message));
+        }
+        // Errors at run time name the fields as they are declared, so the graph comes before they are renamed.
+        let graph = Graph::new(&files);
+        files.iter_mut().for_each(rust_names::separate_fields);
+        let strips_enum_prefix = self.strips_enum_prefix()?;
+        Naming { elsewhere: &self.elsewhere, client: self.client, server: self.server, strips_enum_prefix }
+            .check(&files)?;
+        for field in Graph::new(&files).recursive_fields() {
+            self.config.boxed(field);
+        }
+
+        let packages: Vec<String> = files.iter().map(|file| file.package().to_owned()).collect();
+        let generator = generator::Generator {
+            client: self.client,
+            server: self.server,
+            layouts: Layouts::new(&graph),
+            checks: Checks::new(&graph, &files, &schema.files.iter().flat_map(|file| &file.closed_enums).collect()),
+            graph,
+            packages: packages.clone().into(),
+            files: self.descriptors.then_some(schema.files),
+        };
         if let Some(dir) = &self.out_dir {
             self.config.out_dir(dir);
         }
-        let generator = generator::Generator { client: self.client, server: self.server, files: declared };
         self.config
-            .prost_path("::ucrpc::__generated::prost")
+            .prost_path(PROST_PATH)
             .prost_types_path("::ucrpc::prost_types")
             .service_generator(Box::new(generator))
-            .compile_fds(files)?;
+            .compile_fds(FileDescriptorSet { file: files })?;
         match self.out_dir {
             // `include_proto!` looks only into `OUT_DIR`.
             Some(dir) => _ = fs::remove_file(dir.join(ALL)),
@@ -215,24 +318,27 @@ impl Builder {
         Ok(())
     }
 
-    fn change_strings(&self, outside: &str, message: &mut DescriptorProto) {
-        let name = format!("{outside}.{}", message.name());
-        let is_map = message.options.as_ref().is_some_and(|options| options.map_entry());
+    fn change_strings(&self, name: &str, message: &mut DescriptorProto) {
+        let is_map = walk::is_map_entry(message);
         for field in &mut message.field {
             let full = format!("{name}.{}", field.name());
-            let is_chosen = |path: &String| {
-                path == "."
-                    || full.strip_prefix(path.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-            };
             if field.r#type() == Type::String
                 && !(is_map && field.name() == "key")
-                && self.as_bytes.iter().any(is_chosen)
+                && self.as_bytes.iter().any(|path| path == "." || is_within(&full, path))
             {
                 field.set_type(Type::Bytes);
                 field.default_value = field.default_value.take().map(|text| text.as_bytes().escape_ascii().to_string());
             }
         }
-        message.nested_type.iter_mut().for_each(|inner| self.change_strings(&name, inner));
+    }
+
+    /// Returns false after prost's `retain_enum_prefix`. prost has no getter for that, so this looks at the code for one enum.
+    fn strips_enum_prefix(&mut self) -> io::Result<bool> {
+        let value = EnumValueDescriptorProto { name: Some("PROBE_VALUE".to_owned()), ..Default::default() };
+        let probe = EnumDescriptorProto { name: Some("Probe".to_owned()), value: vec![value], ..Default::default() };
+        let file = FileDescriptorProto { name: Some(String::new()), enum_type: vec![probe], ..Default::default() };
+        let code = self.config.generate(vec![(Module::from_protobuf_package_name(""), file)])?;
+        Ok(!code.values().any(|code| code.contains("ProbeValue")))
     }
 }
 

@@ -1,101 +1,138 @@
-//! Reads `.proto` files and what they import, as `protoc` does. protox compiles them.
+//! Reads `.proto` files and what they import, as `protoc` does. protox compiles them. The Rust generator, the Python generator and the
+//! command line tool all read schemas here.
 
 use std::{
     cell::RefCell,
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     rc::Rc,
 };
 
-use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use prost::Message;
+use prost_types::FileDescriptorProto;
 use protox::{
     Compiler, Error,
-    file::{File, FileResolver, GoogleFileResolver, IncludeFileResolver},
+    file::{self, FileResolver, GoogleFileResolver},
 };
 
 use crate::{
-    names, set,
-    source::{self, failure},
+    locate::{find, import_name},
+    names, set, similar,
+    source::{self, CustomOptions, failure},
+    walk::{self, invalid, number, place},
 };
 
+/// Files with all that they import. Imports come first.
+#[derive(Debug, Default)]
+pub(crate) struct Schema {
+    pub(crate) files: Vec<File>,
+    /// What was read from the disk.
+    pub(crate) paths: BTreeSet<PathBuf>,
+}
+
+/// A compiled file.
+#[derive(Debug)]
+pub(crate) struct File {
+    /// The file as prost reads it. One with an edition is [spelt out](crate::editions), which is not valid for other tools.
+    pub(crate) proto: FileDescriptorProto,
+    /// The serialized file as it is declared, with all that prost's types have no field for.
+    pub(crate) declared: Vec<u8>,
+    pub(crate) has_edition: bool,
+    /// The full names of its enums that take only their declared numbers.
+    pub(crate) closed_enums: Vec<String>,
+}
+
+impl File {
+    /// A file in proto2 or proto3.
+    pub(crate) fn new(proto: FileDescriptorProto, declared: Vec<u8>) -> Self {
+        let closed = walk::enums(&proto).into_iter().filter(|_| proto.syntax() != "proto3");
+        let closed_enums = closed.map(|(at, _)| at.name).collect();
+        Self { proto, declared, has_edition: false, closed_enums }
+    }
+}
+
+impl Schema {
+    fn add(&mut self, file: File) {
+        if self.files.iter().all(|known| known.proto.name != file.proto.name) {
+            self.files.push(file);
+        }
+    }
+}
+
 /// Reads `.proto` files with everything that they import, and descriptor sets of `protoc`.
-pub(crate) fn load(files: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -> io::Result<FileDescriptorSet> {
-    let mut all = FileDescriptorSet::default();
-    let folders: Vec<PathBuf> = includes.iter().map(|folder| folder.as_ref().to_owned()).collect();
-    let mut compiler = Compiler::with_file_resolver(Folders { folders: folders.clone(), read: RefCell::default() });
-    compiler.include_source_info(true).include_imports(true);
+pub(crate) fn load(
+    files: &[impl AsRef<Path>],
+    includes: &[impl AsRef<Path>],
+    options: CustomOptions,
+) -> io::Result<Schema> {
+    let mut schema = Schema::default();
+    let folders = includes.iter().map(|folder| folder.as_ref().to_owned()).collect();
+    let sources = Rc::new(Sources { folders, options, read: RefCell::default() });
+    let mut compiler = Compiler::with_file_resolver(Resolver(Rc::clone(&sources)));
     for file in files.iter().map(AsRef::as_ref) {
-        if let Some(set) = set::read(file)? {
-            all.file.extend(set.file);
-            continue;
-        }
-        check_place(file, &folders)?;
-        compiler.open_file(file).map_err(|error| {
-            // Only the long form contains the line.
-            io::Error::new(io::ErrorKind::InvalidInput, format!("{error:?}"))
-        })?;
-    }
-    for file in compiler.file_descriptor_set().file {
-        if all.file.iter().all(|known| known.name != file.name) {
-            all.file.push(file);
+        match set::read(file)? {
+            Some(set) => {
+                schema.paths.insert(file.to_owned());
+                set.into_iter().for_each(|file| schema.add(file));
+            }
+            // Only the long form of the error contains the line.
+            None => {
+                let name = import_name(&sources.folders, file)?;
+                compiler.open_file(name).map_err(|error| invalid(format!("{error:?}")))?;
+            }
         }
     }
-    Ok(all)
-}
-
-/// Checks that a file exists, and that its name does not lead to another one.
-fn check_place(file: &Path, folders: &[PathBuf]) -> io::Result<()> {
-    let bad = |text| Err(io::Error::new(io::ErrorKind::InvalidInput, text));
-    if !file.exists() && find(folders, file).is_none() {
-        return bad(format!("there is no file {}", file.display()));
+    for compiled in compiler.descriptor_pool().files() {
+        let parsed = &sources.read.borrow()[compiled.name()];
+        schema.paths.extend(find(&sources.folders, Path::new(compiled.name())));
+        let mut proto = compiled.file_descriptor_proto().clone();
+        similar::restore(&mut proto, parsed);
+        let declared = match options {
+            CustomOptions::Dropped => proto.encode_to_vec(),
+            // Only protox's own bytes have the options. A field that is appended replaces the earlier one.
+            CustomOptions::Kept => {
+                let syntax = FileDescriptorProto { syntax: proto.syntax.clone(), ..FileDescriptorProto::default() };
+                [compiled.encode_to_vec(), syntax.encode_to_vec()].concat()
+            }
+        };
+        schema.add(File::new(proto, declared));
     }
-    let found = name_in(folders, file).and_then(|name| find(folders, Path::new(&name)));
-    match found {
-        Some(found) if file.exists() && fs::canonicalize(&found)? != fs::canonicalize(file)? => {
-            bad(format!("{} is hidden by {}, which is found first", file.display(), found.display()))
-        }
-        _ => Ok(()),
-    }
+    Ok(schema)
 }
 
-/// The name by which other files import the file at `path`.
-fn name_in(folders: &[PathBuf], path: &Path) -> Option<String> {
-    folders.iter().find_map(|folder| IncludeFileResolver::new(folder.clone()).resolve_path(path))
-}
-
-fn find(folders: &[PathBuf], name: &Path) -> Option<PathBuf> {
-    folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file())
-}
-
-/// The folders in which imports are found. Names in the files that it opens are complete: protox would compare them with the names
-/// of all files that it has read, not only of those that are imported.
-struct Folders {
+/// The folders in which imports are found, and the files that have been parsed.
+struct Sources {
     folders: Vec<PathBuf>,
-    read: RefCell<HashMap<String, Rc<FileDescriptorProto>>>,
+    options: CustomOptions,
+    read: RefCell<BTreeMap<String, Rc<FileDescriptorProto>>>,
 }
 
-impl FileResolver for Folders {
-    fn resolve_path(&self, path: &Path) -> Option<String> {
-        name_in(&self.folders, path)
-    }
+/// Opens files for protox. The names in them are complete: protox would compare them with the names of all files that it has read, not
+/// only of those that are imported.
+struct Resolver(Rc<Sources>);
 
-    fn open_file(&self, name: &str) -> Result<File, Error> {
-        let mut file = (*self.read(name)?).clone();
-        let mut visible = vec![self.read(name)?];
+impl FileResolver for Resolver {
+    fn open_file(&self, name: &str) -> Result<file::File, Error> {
+        let sources = &self.0;
+        let mut file = (*sources.read(name)?).clone();
+        let mut visible = vec![sources.read(name)?];
         for (at, import) in file.dependency.iter().enumerate() {
-            let imported = self.read(import).map_err(|error| match error.is_file_not_found() {
-                true => failure(format!("{}: import '{import}' not found", place(&file, &[3, at as i32]))),
+            let place = || place(&file, &[number::FILE_IMPORT, at as i32]);
+            let imported = sources.read(import).map_err(|error| match error.is_file_not_found() {
+                true => failure(format!("{}: import '{import}' not found", place())),
                 false => error,
             })?;
-            self.add_with_public_imports(imported, &mut visible)?;
+            sources.add_with_public_imports(imported, &mut visible)?;
         }
         names::complete(&mut file, &visible);
-        Ok(File::from_file_descriptor_proto(file))
+        similar::check(&file).map_err(failure)?;
+        similar::disguise(&mut file);
+        Ok(file.into())
     }
 }
 
-impl Folders {
+impl Sources {
     /// Reads a file, once.
     fn read(&self, name: &str) -> Result<Rc<FileDescriptorProto>, Error> {
         if let Some(file) = self.read.borrow().get(name) {
@@ -105,7 +142,7 @@ impl Folders {
             Some(path) => {
                 let bytes =
                     fs::read(&path).map_err(|error| failure(format!("cannot read {}: {error}", path.display())))?;
-                source::parse(name, &bytes)?
+                source::parse(name, &bytes, self.options)?
             }
             None => GoogleFileResolver::new().open_file(name)?.into(),
         };
@@ -127,14 +164,5 @@ impl Folders {
             self.add_with_public_imports(self.read(import)?, visible)?;
         }
         Ok(())
-    }
-}
-
-/// `file.proto:3:1`, as protox names the place of an error.
-fn place(file: &FileDescriptorProto, path: &[i32]) -> String {
-    let places = file.source_code_info.iter().flat_map(|info| &info.location);
-    match places.into_iter().find(|place| place.path == path).map(|place| &place.span[..]) {
-        Some([line, column, ..]) => format!("{}:{}:{}", file.name(), line + 1, column + 1),
-        _ => file.name().to_owned(),
     }
 }

@@ -4,12 +4,21 @@ use std::fmt;
 
 use prost::Message;
 use prost_types::{
-    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption,
+    EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, UninterpretedOption, field_descriptor_proto::Type,
 };
 use protox::{Error, file::File};
 
+use crate::walk::{self, number};
+
+/// What becomes of custom options. They mean nothing to Rust's generated code, but Python's descriptors have them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CustomOptions {
+    Dropped,
+    Kept,
+}
+
 /// Parses a file.
-pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<FileDescriptorProto, Error> {
+pub(crate) fn parse(name: &str, bytes: &[u8], options: CustomOptions) -> Result<FileDescriptorProto, Error> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     // Comments may have any encoding. `protoc` does not read them.
     let text = String::from_utf8_lossy(bytes);
@@ -22,7 +31,12 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<FileDescriptorProto, Err
         )));
     }
     let mut file: FileDescriptorProto = File::from_source(name, &text)?.into();
-    drop_custom_options(&mut file);
+    change_options(&mut file, |list| match options {
+        CustomOptions::Dropped => list.retain(|option| !option.name.iter().any(|part| part.is_extension)),
+        CustomOptions::Kept => list.iter_mut().for_each(allow_float),
+    });
+    walk::change_fields(&mut file, shorten_default);
+    mark_empty_bodies(&mut file, &text);
     let is_text = std::str::from_utf8(bytes).is_ok();
     if !is_text {
         let places = file.source_code_info.take();
@@ -35,51 +49,88 @@ pub(crate) fn parse(name: &str, bytes: &[u8]) -> Result<FileDescriptorProto, Err
     Ok(file)
 }
 
-/// Custom options mean nothing to generated code, and protox does not read all of them.
-fn drop_custom_options(file: &mut FileDescriptorProto) {
-    fn keep(options: &mut Vec<UninterpretedOption>) {
-        options.retain(|option| !option.name.iter().any(|part| part.is_extension));
-    }
-    fn fields(fields: &mut [FieldDescriptorProto]) {
-        fields.iter_mut().flat_map(|field| &mut field.options).for_each(|o| keep(&mut o.uninterpreted_option));
-    }
-    fn enums(enums: &mut [EnumDescriptorProto]) {
+/// Changes each list of options in a file. Those of extension ranges are dropped: they are only for `protoc`, and protox does not read all.
+fn change_options(file: &mut FileDescriptorProto, change: impl Fn(&mut Vec<UninterpretedOption>)) {
+    let enums = |enums: &mut [EnumDescriptorProto]| {
         for one in enums {
-            one.options.iter_mut().for_each(|o| keep(&mut o.uninterpreted_option));
-            one.value.iter_mut().flat_map(|value| &mut value.options).for_each(|o| keep(&mut o.uninterpreted_option));
+            one.options.iter_mut().for_each(|o| change(&mut o.uninterpreted_option));
+            one.value.iter_mut().flat_map(|value| &mut value.options).for_each(|o| change(&mut o.uninterpreted_option));
         }
-    }
-    fn messages(all: &mut [DescriptorProto]) {
-        for message in all {
-            message.options.iter_mut().for_each(|o| keep(&mut o.uninterpreted_option));
-            message.extension_range.iter_mut().for_each(|range| range.options = None);
-            message
-                .oneof_decl
-                .iter_mut()
-                .flat_map(|one| &mut one.options)
-                .for_each(|o| keep(&mut o.uninterpreted_option));
-            fields(&mut message.field);
-            fields(&mut message.extension);
-            enums(&mut message.enum_type);
-            messages(&mut message.nested_type);
-        }
-    }
-    file.options.iter_mut().for_each(|o| keep(&mut o.uninterpreted_option));
-    messages(&mut file.message_type);
-    fields(&mut file.extension);
+    };
+    file.options.iter_mut().for_each(|o| change(&mut o.uninterpreted_option));
     enums(&mut file.enum_type);
+    walk::change_fields(file, |field| field.options.iter_mut().for_each(|o| change(&mut o.uninterpreted_option)));
+    walk::change_messages(file, |_, message| {
+        message.options.iter_mut().for_each(|o| change(&mut o.uninterpreted_option));
+        message.extension_range.iter_mut().for_each(|range| range.options = None);
+        let oneofs = message.oneof_decl.iter_mut().flat_map(|one| &mut one.options);
+        oneofs.for_each(|o| change(&mut o.uninterpreted_option));
+        enums(&mut message.enum_type);
+    });
     for service in &mut file.service {
-        service.options.iter_mut().for_each(|o| keep(&mut o.uninterpreted_option));
-        service
-            .method
-            .iter_mut()
-            .flat_map(|method| &mut method.options)
-            .for_each(|o| keep(&mut o.uninterpreted_option));
+        service.options.iter_mut().for_each(|o| change(&mut o.uninterpreted_option));
+        let methods = service.method.iter_mut().flat_map(|method| &mut method.options);
+        methods.for_each(|o| change(&mut o.uninterpreted_option));
     }
 }
 
-/// Writes in another way what protox does not read: `extensions 100 [...]` as `extensions 100 to 100 [...]`, and `-inf` and `-nan` as
-/// `-0` in custom options, which are dropped, and `import "./a.proto"` without the dot.
+/// Lets `inf` and `nan` be numbers in an option. They stay names too, because only the option's type says which they are.
+fn allow_float(option: &mut UninterpretedOption) {
+    match option.identifier_value() {
+        "inf" => option.double_value = Some(f64::INFINITY),
+        "nan" => option.double_value = Some(f64::NAN),
+        _ => {}
+    }
+}
+
+/// Writes the default of a float as `protoc` does. protox writes all its digits, which may be more than Python's protobuf reads.
+fn shorten_default(field: &mut FieldDescriptorProto) {
+    let Some(value) = field.default_value.as_ref().and_then(|text| text.parse::<f64>().ok()) else { return };
+    let single = value as f32;
+    field.default_value = Some(match field.r#type() {
+        // Until protox has resolved the name of an enum, its field has no type, which reads as a double.
+        _ if field.type_name.is_some() || value.is_nan() => return,
+        Type::Double => {
+            Some(with_digits(value, 15)).filter(|it| it.parse() == Ok(value)).unwrap_or_else(|| with_digits(value, 17))
+        }
+        Type::Float => Some(with_digits(single.into(), 6))
+            .filter(|it| it.parse() == Ok(single))
+            .unwrap_or_else(|| with_digits(single.into(), 9)),
+        _ => return,
+    });
+}
+
+/// Formats a number as C's `%g` does with this precision.
+fn with_digits(value: f64, digits: i32) -> String {
+    let trimmed = |text: &str| {
+        if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text }.to_owned()
+    };
+    let scientific = format!("{value:.*e}", digits as usize - 1);
+    // Infinity has no exponent.
+    let Some((mantissa, Ok(exponent))) = scientific.split_once('e').map(|(it, rest)| (it, rest.parse::<i32>())) else {
+        return scientific;
+    };
+    match exponent {
+        -4.. if exponent < digits => trimmed(&format!("{value:.*}", (digits - 1 - exponent) as usize)),
+        _ => format!("{}e{exponent:+03}", trimmed(mantissa)),
+    }
+}
+
+/// Gives empty options to each method that ends with `{}`, as `protoc` does. Python's protobuf compares such details.
+fn mark_empty_bodies(file: &mut FileDescriptorProto, text: &str) {
+    let lines: Vec<_> = text.split('\n').collect();
+    for place in file.source_code_info.iter().flat_map(|info| &info.location) {
+        if let [number::FILE_SERVICE, service, number::METHOD, method] = place.path[..]
+            && let [line, _, end] | [_, _, line, end] = place.span[..]
+            && lines.get(line as usize).and_then(|line| line.get(..end as usize)).is_some_and(|it| it.ends_with('}'))
+        {
+            file.service[service as usize].method[method as usize].options.get_or_insert_default();
+        }
+    }
+}
+
+/// Writes in another way what protox does not read: `extensions 100 [...]` as `extensions 100 to 100 [...]`, `-inf` and `-nan` in custom
+/// options as `-1e999` and `nan`, and `import "./a.proto"` without the dot.
 fn as_protox_reads(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     // The last words or signs.
@@ -89,7 +140,13 @@ fn as_protox_reads(text: &str) -> String {
             ([_, "extensions" | ",", number], "[") if number.starts_with(|c: char| c.is_ascii_digit()) => {
                 out.push_str(&format!(" to {number} ["));
             }
-            ([option, "=", "-"], "inf" | "nan") if option != "default" => out.push('0'),
+            ([option, "=", "-"], "inf") if option != "default" => out.push_str("1e999"),
+            ([option, "=", "-"], "nan") if option != "default" => {
+                if let Some(minus) = out.rfind('-') {
+                    out.replace_range(minus..=minus, " ");
+                }
+                out.push_str(token);
+            }
             ([_, _, "import" | "public" | "weak"], name) if name.starts_with("\"./") || name.starts_with("'./") => {
                 out.push_str(&name[..1]);
                 out.push_str(&name[3..]);

@@ -1,6 +1,6 @@
 //! `.proto` files as projects have them: many packages, old encodings, options of all kinds, and descriptor sets.
 
-use std::{fs, path::PathBuf};
+use std::{env, fs, path::PathBuf, process::Command};
 
 use prost::Message;
 use tempfile::TempDir;
@@ -164,4 +164,115 @@ fn only_methods_without_side_effects_may_run_twice() {
         let (get, add) = code.split_once("pub fn add(").unwrap();
         assert_eq!([get, add].map(|code| code.matches(".repeatable(true)").count()), [marks, 0], "{level}");
     }
+}
+
+#[test]
+fn fields_are_refused_for_their_json_names_only_as_protoc_refuses_them() {
+    let read = |text: &str| Files::new(&[("a.proto", text.as_bytes())]).read(&["a.proto"]);
+    let json_names = |text| {
+        let file = read(text).unwrap().file.remove(0);
+        let names: Vec<_> = file.message_type[0].field.iter().map(|field| field.json_name()).collect();
+        format!("{} {}", file.syntax(), names.join(" "))
+    };
+    assert_eq!(
+        json_names("syntax = 'proto3'; message M { bool row_set = 1; bool rowset = 2; }"),
+        "proto3 rowSet rowset"
+    );
+    assert_eq!(json_names("message M { optional bool rowSet = 1; optional bool row_set = 2; }"), " rowSet rowSet");
+    for text in [
+        "syntax = 'proto3'; message M { bool rowSet = 1;\nbool row_set = 2; }",
+        "message M { optional bool rowSet = 1 [json_name = 'x'];\noptional bool row_set = 2 [json_name = 'x']; }",
+    ] {
+        let error = read(text).unwrap_err();
+        assert!(error.contains("M.rowSet (a.proto:1:") && error.contains("M.row_set (a.proto:2:"), "{error}");
+    }
+}
+
+#[test]
+fn declarations_that_would_share_a_name_in_rust_are_both_named() {
+    let compile = |text: &str, builder: ucrpc_build::Builder| {
+        let files =
+            Files::new(&[("a.proto", format!("syntax = 'proto3'; package a; message M {{}} {text}").as_bytes())]);
+        builder.out_dir(files.0.path()).emit_rerun_if_changed(false).compile(&["a.proto"], &[files.0.path()])
+    };
+    let prefixes = "enum Hue { HUE_RED = 0;\nRED = 1; }";
+    for (text, first, second) in [
+        ("message URLSet {}\nenum UrlSet { A = 0; }", "URLSet", "UrlSet"),
+        ("message N { message a_b {}\nmessage AB_ {} message A_B {} }", "N.a_b", "N.A_B"),
+        ("message N { oneof a_b { bool x = 1; }\noneof aB { bool y = 2; } }", "N.a_b", "N.aB"),
+        ("service S { rpc GetID(M) returns (M);\nrpc GetId(M) returns (M); }", "S.GetID", "S.GetId"),
+        ("message LogClient { message N {} }\nservice Log {}", "LogClient", "Log"),
+        (prefixes, "Hue.HUE_RED", "Hue.RED"),
+    ] {
+        let error = compile(text, ucrpc_build::configure()).unwrap_err().to_string();
+        let names = |name, line| error.contains(&format!("a.{name} (a.proto:{line}:"));
+        assert!(names(first, 1) && names(second, 2), "{error}");
+    }
+    // Only what is generated can collide.
+    compile("message LogClient { message N {} } service Log {}", ucrpc_build::configure().build_client(false)).unwrap();
+    compile("message URLSet {} message UrlSet {}", ucrpc_build::configure().extern_path(".a.URLSet", "::b::Set"))
+        .unwrap();
+    compile(prefixes, ucrpc_build::configure().prost_config(|config| _ = config.retain_enum_prefix())).unwrap();
+}
+
+#[test]
+fn defaults_of_floats_are_written_as_protoc_writes_them() {
+    for (kind, written, expected) in [
+        ("double", "1.7976931348623157e308", "1.7976931348623157e+308"),
+        ("double", "5e-324", "4.94065645841247e-324"),
+        ("double", "-100", "-100"),
+        ("double", "0.0001", "0.0001"),
+        ("double", "-inf", "-inf"),
+        ("float", "0.1", "0.1"),
+        ("float", "9e9", "9e+09"),
+        ("float", "16777216", "16777216"),
+        ("float", "nan", "nan"),
+    ] {
+        let text = format!("message M {{ optional {kind} a = 1 [default = {written}]; }}");
+        let set = Files::new(&[("a.proto", text.as_bytes())]).read(&["a.proto"]).unwrap();
+        assert_eq!(set.file[0].message_type[0].field[0].default_value(), expected);
+    }
+}
+
+/// Runs in another process, which has a folder of its own and whose output Cargo would read.
+#[test]
+fn a_build_script_names_a_file_in_any_way_and_watches_only_what_it_has_read() {
+    const NAME: &str = "a_build_script_names_a_file_in_any_way_and_watches_only_what_it_has_read";
+    if let (Ok(file), Ok(folder)) = (env::var("UCRPC_TEST_PROTO"), env::var("UCRPC_TEST_INCLUDE")) {
+        let builder = ucrpc_build::configure().out_dir(".").extern_path(".base", "::base");
+        return builder.compile(&[file], &[folder]).unwrap_or_else(|error| println!("refused: {error}"));
+    }
+    let files = Files::new(&[
+        (
+            "api/v1/key.proto",
+            b"import 'base.proto'; import 'google/protobuf/empty.proto';\nextend base.B { optional bool mine = 9; }",
+        ),
+        ("shared/base.proto", b"package base; message B { extensions 9; }"),
+        ("api/unused.proto", b""),
+    ]);
+    std::os::unix::fs::symlink("../shared/base.proto", files.path("api/base.proto")).unwrap();
+    std::os::unix::fs::symlink("api", files.path("link")).unwrap();
+    let build = |file: &str, folder: &str| {
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args(["--exact", NAME, "--nocapture"]).current_dir(files.0.path());
+        let output = command.env("UCRPC_TEST_PROTO", file).env("UCRPC_TEST_INCLUDE", folder).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let absolute = |name| files.path(name).display().to_string();
+    for (file, folder) in [
+        ("v1/key.proto", "api"),
+        ("./api/v1/key.proto", "api"),
+        (&absolute("api/v1/key.proto"), "api"),
+        ("api/v1/key.proto", &absolute("api")),
+        ("api/v1/key.proto", "link"),
+        ("shared/../api/v1/key.proto", "api"),
+    ] {
+        let output = build(file, folder);
+        let watched: Vec<_> =
+            output.split("cargo:rerun-if-changed=").skip(1).flat_map(|it| it.lines().next()).collect();
+        assert_eq!(watched, [format!("{folder}/base.proto"), format!("{folder}/v1/key.proto")], "{output}");
+        assert!(output.contains("cargo:warning=the extension mine (v1/key.proto:2:"), "{output}");
+    }
+    assert!(build(&absolute("api/base.proto"), "api").contains("=api/base.proto\n"), "a link counts by its own name");
+    assert!(build("shared/base.proto", "api").contains("refused: shared/base.proto is not in any include path: api"));
 }

@@ -1,5 +1,7 @@
 //! Everything that generated code uses, for `ucrpc-build` alone. The facade exports it as `ucrpc::__generated`.
 
+pub mod checked;
+
 use std::future::{Ready, ready};
 
 pub use bytes::Bytes;
@@ -7,6 +9,7 @@ pub use ucrpc_transport::__private::spare::boxed;
 pub use {prost, prost_types};
 
 pub use crate::call::decode::decode_request_message;
+pub use crate::call::decode::layout::{Holds, Kept, Part, RequestLayout};
 pub use crate::call::{MethodName, Reply};
 pub use crate::client::{Call, RawCaller};
 pub use crate::place::IntoAddress;

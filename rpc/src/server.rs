@@ -6,6 +6,7 @@ mod bind;
 mod builder;
 mod called;
 mod calls;
+mod decoded;
 mod dispatch;
 mod ending;
 mod exit;

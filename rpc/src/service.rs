@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
+pub use crate::call::decode::layout::RequestLayout;
 use crate::call::{CallContext, Reply};
 use crate::layer::{Intercepted, ServerInterceptor};
 use crate::streaming::{ByteStream, StreamConfig};
@@ -75,6 +76,13 @@ pub trait Service: Send + Sync + 'static {
     /// The service's `.proto` file and all that it imports, as a serialized `FileDescriptorSet`. JSON and gRPC's
     /// reflection need it. Generated code has it after `ucrpc_build::configure().descriptors(true)`.
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
+        None
+    }
+
+    /// Lets the server count a method's requests against [`max_running_bytes`](crate::server::ServerBuilder::max_running_bytes) with
+    /// the size that they have when they are decoded. With `None`, their serialized size counts. Generated code implements this, and
+    /// a service that wraps another one must pass it on.
+    fn request_layout(&self, _method: MethodId) -> Option<&'static RequestLayout> {
         None
     }
 

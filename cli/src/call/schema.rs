@@ -92,7 +92,7 @@ fn compile(files: &[PathBuf], include: &[PathBuf]) -> Result<DescriptorPool, Fai
         folders = files.iter().map(parent).collect();
         folders.dedup();
     }
-    let read = ucrpc_build::read_protos(files, &folders).map_err(|error| {
+    let read = ucrpc_build::__private::read_for_json(files, &folders).map_err(|error| {
         let text = error.to_string();
         match text.contains("import '") {
             true => Failure::usage(text).hint("-I DIR says where to look for imports"),

@@ -735,6 +735,49 @@ pub mod result_server {
         fn descriptor(&self) -> &'static rpc::ServiceDescriptor {
             &DESCRIPTOR
         }
+        fn request_layout(
+            &self,
+            method: rpc::MethodId,
+        ) -> ::core::option::Option<&'static rpc::RequestLayout> {
+            match method.0 {
+                0 => {
+                    ::core::option::Option::Some(const {
+                        &rpc::RequestLayout::new(const {
+                            &[
+                                &[
+                                    rpc::Part::new(
+                                        2,
+                                        rpc::Kept::Inline,
+                                        rpc::Holds::Messages(1),
+                                    ),
+                                    rpc::Part::new(
+                                        3,
+                                        rpc::Kept::Map(80),
+                                        rpc::Holds::Messages(2),
+                                    ),
+                                    rpc::Part::new(4, rpc::Kept::Inline, rpc::Holds::Text),
+                                    rpc::Part::new(5, rpc::Kept::Inline, rpc::Holds::Text),
+                                ],
+                                &[],
+                                &[
+                                    rpc::Part::new(1, rpc::Kept::Inline, rpc::Holds::Text),
+                                    rpc::Part::new(
+                                        2,
+                                        rpc::Kept::Inline,
+                                        rpc::Holds::Messages(3),
+                                    ),
+                                ],
+                                &[
+                                    rpc::Part::new(1, rpc::Kept::Inline, rpc::Holds::Text),
+                                    rpc::Part::new(2, rpc::Kept::Inline, rpc::Holds::Text),
+                                ],
+                            ]
+                        })
+                    })
+                }
+                _ => ::core::option::Option::None,
+            }
+        }
         fn call(
             &self,
             method: rpc::MethodId,

@@ -39,6 +39,13 @@ pub(crate) struct Field {
     pub(crate) oneof: Option<OneofDescriptor>,
 }
 
+/// Returns true if a field that is set to its default differs from one that is not set.
+///
+/// prost-reflect takes no editions, so `ucrpc-build` gives it such a file as proto2, and marks the fields without presence.
+pub(crate) fn has_presence(field: &FieldDescriptor) -> bool {
+    field.supports_presence() && field.field_descriptor_proto().proto3_optional != Some(false)
+}
+
 impl From<&FieldDescriptor> for Field {
     fn from(field: &FieldDescriptor) -> Self {
         Self {
@@ -48,7 +55,7 @@ impl From<&FieldDescriptor> for Field {
             is_map: field.is_map(),
             is_packed: field.is_packed(),
             is_group: field.is_group(),
-            has_presence: field.supports_presence(),
+            has_presence: has_presence(field),
             oneof: field.containing_oneof(),
         }
     }

@@ -249,7 +249,7 @@ impl Writer<'_> {
     fn fields(&mut self, message: &[&[u8]], schema: &MessageDescriptor, at: &Place<'_>) -> Result<(), Error> {
         let (mut fields, has_defaults) = (index(message, schema, at)?, self.dialect == Dialect::Tool);
         if has_defaults {
-            let plain = schema.fields().filter(|field| !field.supports_presence());
+            let plain = schema.fields().filter(|field| !crate::schema::has_presence(field));
             plain.for_each(|field| _ = fields.entry(field.number()).or_default());
         }
         for (number, pieces) in fields {

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use prost::{Message, Oneof};
-use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto};
 use ucrpc_rpc::__private::{MessageBatch, server_stopping};
 use ucrpc_rpc::{__private::decode_request_message, Status, call::ResponseParts, server::Monitor};
 
@@ -70,21 +70,23 @@ impl Index {
         let mut index = Self::default();
         for service in server.services() {
             index.services.insert(service.descriptor().name);
-            let set = service.file_descriptor_set().and_then(|set| FileDescriptorSet::decode(set).ok());
-            set.iter().flat_map(|set| &set.file).for_each(|file| index.add(file));
+            // A set has the same form as an answer with files. Each file keeps its bytes, because prost's types drop editions and options.
+            let set = service.file_descriptor_set().and_then(|set| Files::decode(Bytes::from_static(set)).ok());
+            set.into_iter().flat_map(|set| set.files).for_each(|file| index.add(file));
         }
         index.services.insert(health::SERVICE);
         if !index.symbols.contains_key(health::SERVICE) {
-            index.add(&health::file());
+            index.add(health::file().encode_to_vec().into());
         }
         index
     }
 
-    fn add(&mut self, file: &FileDescriptorProto) {
+    fn add(&mut self, serialized: Bytes) {
+        let Ok(file) = FileDescriptorProto::decode(&serialized[..]) else { return };
         if self.files.contains_key(file.name()) {
             return;
         }
-        self.files.insert(file.name().to_owned(), (file.encode_to_vec().into(), file.dependency.clone()));
+        self.files.insert(file.name().to_owned(), (serialized, file.dependency.clone()));
         for service in &file.service {
             let service_name = self.declare(file.name(), file.package(), service.name());
             service.method.iter().for_each(|method| _ = self.declare(file.name(), &service_name, method.name()));

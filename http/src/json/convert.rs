@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost_reflect::{DescriptorPool, MethodDescriptor};
+use prost_reflect::{DescriptorPool, MethodDescriptor, prost::Message};
 use tokio::sync::oneshot;
 use ucrpc_json::{Dialect, Layout};
 use ucrpc_rpc::{
@@ -38,8 +38,11 @@ impl Schemas {
     fn pool(&self, service: &dyn Service) -> Result<DescriptorPool, String> {
         let name = service.descriptor().name;
         let set = service.file_descriptor_set().ok_or_else(|| missing(name))?;
-        let decode =
-            || DescriptorPool::decode(set).map_err(|error| format!("cannot read the schema of {name}: {error}"));
+        let decode = || {
+            let for_json = Embedded::decode(Bytes::from_static(set)).ok().and_then(|set| set.for_json);
+            let pool = DescriptorPool::decode(for_json.as_deref().unwrap_or(set));
+            pool.map_err(|error| format!("cannot read the schema of {name}: {error}"))
+        };
         self.by_service.lock().entry(name).or_insert_with(decode).clone()
     }
 
@@ -50,6 +53,15 @@ impl Schemas {
         let method = found.and_then(|(service, method)| service.methods().find(|one| one.name() == method.name));
         Ok(Converter { method: method.ok_or_else(|| missing(name))?, dialect, schemas: self.clone() })
     }
+}
+
+/// What `ucrpc-build` adds to a `FileDescriptorSet` that prost-reflect might refuse, such as one with an edition.
+#[derive(Message)]
+#[prost(prost_path = "prost_reflect::prost")]
+struct Embedded {
+    /// The same files, in a form that prost-reflect reads.
+    #[prost(bytes = "bytes", optional, tag = "2047")]
+    for_json: Option<Bytes>,
 }
 
 fn missing(service: &str) -> String {

@@ -8,7 +8,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use ucrpc_rpc::__private::interrupt_on;
 use ucrpc_rpc::call::{MethodName, Reply};
-use ucrpc_rpc::service::{MethodId, ReplyFuture, ServiceDescriptor};
+use ucrpc_rpc::service::{MethodId, ReplyFuture, RequestLayout, ServiceDescriptor};
 use ucrpc_rpc::{CallContext, Code, Origin, ServerInterceptor, Service, Status};
 use ucrpc_transport::__private::Mutex;
 
@@ -147,6 +147,10 @@ impl<S: Service> Service for Guarded<S> {
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
         self.service.file_descriptor_set()
+    }
+
+    fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
+        self.service.request_layout(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

@@ -1,9 +1,14 @@
 //! From frames to calls and responses.
 
+pub(crate) mod layout;
+mod records;
+pub(crate) mod required;
+
 use bytes::{Buf, Bytes};
 use prost::Message;
 use ucrpc_transport::__private::keep::Fields;
 
+use self::layout::RequestLayout;
 use super::pieces::Pieces;
 use super::{Decoded, Metadata};
 use crate::codec::{CompressType, verify_checksum};
@@ -85,6 +90,26 @@ pub(crate) fn decode_streamed_request<M: Message + Default>(message: Segments) -
 /// Does the same as [`decode_response_message`] for a message of a stream.
 pub(crate) fn decode_streamed_response<M: Message + Default>(message: Segments) -> Result<M, Status> {
     decode_pieces(message, Code::ERESPONSE, "response")
+}
+
+/// Counts the memory of a stream's decoded requests against the server's limit. Dropping it ends the count.
+pub(crate) trait Hold: Send + Sync {
+    /// Counts a message that is about to be decoded. The one before it must have been released.
+    fn take(&mut self, message: &Segments) -> Result<(), Status>;
+
+    /// Ends the count, because the handler is done with that message.
+    fn release(&mut self);
+}
+
+/// Makes the [`Hold`] of a call's stream. The server leaves it in the call's extensions if the requests have a [`RequestLayout`].
+pub(crate) struct StreamLimit(pub(crate) Box<dyn Fn() -> Box<dyn Hold> + Send + Sync>);
+
+/// [`RequestLayout::memory`] for a message of a stream.
+pub(crate) fn memory_of_pieces(layout: &RequestLayout, message: &Segments, limit: u64) -> u64 {
+    match message.pieces() {
+        [whole] => layout.memory(&whole[..], limit),
+        pieces => layout.memory(Pieces::new(pieces.to_vec()), limit),
+    }
 }
 
 #[inline]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::Status;
 use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
-use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
+use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 
 /// Runs around each call of a server or a service: for logs, metrics, authorization.
 ///
@@ -85,6 +85,10 @@ impl<S: Service> Service for Intercepted<S> {
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
         self.service.file_descriptor_set()
+    }
+
+    fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
+        self.service.request_layout(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

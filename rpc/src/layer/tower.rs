@@ -29,7 +29,7 @@ use crate::call::{CallContext, RawResponse, Reply};
 use crate::client::ChannelCall;
 use crate::client::{RawCall, RawCaller};
 use crate::layer::ServerInterceptor;
-use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
+use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 use crate::{Channel, Code, Status};
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -192,6 +192,10 @@ where
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
         self.inner.file_descriptor_set()
+    }
+
+    fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
+        self.inner.request_layout(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

@@ -256,7 +256,7 @@ impl NewCall {
     ///
     /// As [`Self::run`].
     pub async fn run_to_deliver(self, mut message: Bytes, mut how: CompressType) -> Result<(Reply, Delivery), Status> {
-        let Self { calls, method, context, failure } = self;
+        let Self { calls, method, mut context, failure } = self;
         let Client { server, dispatcher, unread, .. } = &*calls.0;
         let (deadline, mut is_paced) = (context.deadline(), false);
         if how != CompressType::None {
@@ -276,8 +276,14 @@ impl NewCall {
         }
         // Calls wait for their turn only after this, where they count as backlog.
         let now = Instant::now();
-        let (call, full) =
-            server.admit(&method, now, deadline, message.len(), |_| Duration::ZERO)?.queue(context, message, how);
+        let (call, full) = {
+            let weight = method.weigh(server, &mut context, &message, how)?;
+            let mut call = server.admit(&method, now, deadline, weight.unwrap_or(message.len()), |_| Duration::ZERO)?;
+            if weight.is_none() {
+                call.postpone();
+            }
+            call.queue(context, message, how)
+        };
         // The protocol limits the number of its calls, but it has no way to hold back their bytes.
         if full.is_some_and(|full| full.exceeded == Exceeded::Bytes) {
             return Err(server.refused(server.admission.out_of_bytes()));

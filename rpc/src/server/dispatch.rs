@@ -38,7 +38,7 @@ use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::codec::CompressType;
 use crate::load::with_load;
 use crate::moves::{drop_rare, fill};
-use crate::service::{ReplyFuture, Service};
+use crate::service::{ReplyFuture, RequestLayout, Service};
 use crate::shard::{LocalArc, Shard};
 use crate::{Code, Status};
 
@@ -49,6 +49,7 @@ pub(super) struct Method {
     pub(super) called: Called,
     /// Where its protocol polls it, unless it belongs on the pool.
     pub(super) in_place: Site,
+    pub(super) layout: Option<&'static RequestLayout>,
 }
 
 impl Method {
@@ -87,8 +88,9 @@ impl ServerInner {
         // A service may look up methods with its own code, which may panic.
         let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
         let called = self.methods.called(service.descriptor(), method);
+        let layout = service.request_layout(method);
         let service = if self.is_on_demand(called) { Arc::new(Impatient(service.clone())) } else { service.clone() };
-        Ok(Method { service, called, in_place: Site::Dispatcher })
+        Ok(Method { service, called, in_place: Site::Dispatcher, layout })
     }
 
     /// Where the next call of a method runs.
@@ -214,6 +216,12 @@ impl Admitted<'_> {
         self.taken.is_some()
     }
 
+    /// Gives the place back, because the size of the request is not known yet. The call must then be [queued](Self::queue).
+    #[cold]
+    pub(super) fn postpone(&mut self) {
+        self.free();
+    }
+
     /// Leaves the start to a slot. Only a server with workers takes a message that is still compressed.
     #[inline(never)]
     pub(super) fn queue(
@@ -229,7 +237,7 @@ impl Admitted<'_> {
             Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
             None => {
                 let (waiting, full) = Waiting::new(server.shared().clone(), message, context.attachment_len());
-                let preparing = waiting.prepare(method.called, how, unpack::explanation(&context));
+                let preparing = waiting.prepare(method.called, method.layout, how, unpack::explanation(&context));
                 (Preparation::UnderWay(Box::pin(preparing)), full)
             }
         };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::call::CallContext;
 use crate::layer::ServerInterceptor;
-use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
+use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 
 /// Stands for the service of a method that receives attachments on demand, so that other methods pay nothing for this.
 pub(super) struct Impatient(pub(super) Arc<dyn Service>);
@@ -39,6 +39,10 @@ impl Service for Impatient {
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
         self.0.file_descriptor_set()
+    }
+
+    fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
+        self.0.request_layout(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

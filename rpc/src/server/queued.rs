@@ -7,11 +7,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::called::Called;
+use super::decoded::weigh_queued;
 use super::limits::{Exceeded, Taken};
 use super::shared::ServerInner;
 use super::unpack::{self, Explain};
 use crate::Status;
 use crate::codec::CompressType;
+use crate::service::RequestLayout;
 
 /// A call's place, and its message after decompression.
 pub(super) type Prepared = (Taken, Bytes);
@@ -48,7 +50,13 @@ impl Waiting {
     }
 
     /// Decompresses the message if it is compressed `how`, and waits for a place.
-    pub(super) async fn prepare(self, called: Called, how: CompressType, explain: Explain) -> Result<Prepared, Status> {
+    pub(super) async fn prepare(
+        self,
+        called: Called,
+        layout: Option<&'static RequestLayout>,
+        how: CompressType,
+        explain: Explain,
+    ) -> Result<Prepared, Status> {
         let server = &self.server;
         // The permit stands for the decompressed bytes until they count with their call.
         let (message, _permit) = match how {
@@ -58,8 +66,8 @@ impl Waiting {
                 unpacked.map(|(message, permit)| (message, Some(permit))).map_err(|status| server.refusal(status))?
             }
         };
-        let place =
-            server.admission.wait(called.service.name, called.method, message.len() + self.attachment_len).await;
+        let bytes = weigh_queued(server, layout, &message).await? + self.attachment_len;
+        let place = server.admission.wait(called.service.name, called.method, bytes).await;
         let taken = place.map_err(|exceeded| server.refused(server.admission.refusal(exceeded)))?;
         Ok((taken, message))
     }

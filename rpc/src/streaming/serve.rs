@@ -11,18 +11,18 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use prost::Message;
 
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
-use crate::call::decode::decode_streamed_request;
+use crate::call::decode::{Hold, StreamLimit, decode_streamed_request};
 use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, ResponseParts};
 use crate::streams::{BatchControl, Opening};
-use crate::wire::MessageBuf;
+use crate::wire::{MessageBuf, Segments};
 
 /// The stream of a call whose method is declared with `stream`, for a [`Service`](crate::Service) that is written by hand.
 ///
@@ -49,6 +49,7 @@ use crate::wire::MessageBuf;
 pub struct ServedStream {
     carrier: Carrier,
     interrupts: Interrupts,
+    hold: Option<Box<dyn Hold>>,
 }
 
 debug!(ServedStream);
@@ -74,14 +75,15 @@ impl ServedStream {
     /// connection has too many.
     pub fn accept<Out: Message + Default>(context: &mut CallContext) -> Result<Self, Status> {
         let interrupts = Interrupts::of(context.extensions());
+        let hold = context.extensions().get::<StreamLimit>().map(|limit| limit.0());
         if let Some(piped) = context.carrier::<Option<Piped>>().and_then(Option::take) {
-            return Ok(Self { carrier: Carrier::Piped(piped), interrupts });
+            return Ok(Self { carrier: Carrier::Piped(piped), interrupts, hold });
         }
         let (stream, opening) = context.accept_and_go_on(|| MessageBuf::encode(&Out::default(), 0))?;
         stream.allow_passing();
         let (reader, writer) = ByteStream::new(stream).split();
         let carrier = Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) });
-        Ok(Self { carrier, interrupts })
+        Ok(Self { carrier, interrupts, hold })
     }
 
     pub(crate) fn batches(&self) -> Option<BatchControl> {
@@ -98,10 +100,11 @@ impl ServedStream {
             Some(Poll::Pending) | None => Ok(()),
         };
 
+        let hold = self.hold.take();
         let requests = match &mut self.carrier {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
-                Streaming::decode(decode_streamed_request, move |cx| {
+                decoded(hold, move |cx| {
                     check(cx)?;
                     response
                         .take()
@@ -110,7 +113,7 @@ impl ServedStream {
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
-                Streaming::decode(decode_streamed_request, move |cx| {
+                decoded(hold, move |cx| {
                     check(cx)?;
                     Pin::new(&mut bytes).poll_next(cx)
                 })
@@ -167,4 +170,17 @@ impl ServedStream {
         }
         Ok(MessageBuf::with_capacity(0, 0))
     }
+}
+
+/// Decodes the requests that `next` yields. With a `hold`, each one counts until the handler asks for the one after it.
+fn decoded<In: Message + Default + 'static, M: Into<Segments>>(
+    hold: Option<Box<dyn Hold>>,
+    mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<M, Status>>> + Send + 'static,
+) -> Streaming<In> {
+    let Some(mut hold) = hold else { return Streaming::decode(decode_streamed_request, next) };
+    Streaming::decode(decode_streamed_request, move |cx| {
+        hold.release();
+        let message = ready!(next(cx)).map(|message| message.map(Into::into));
+        Poll::Ready(message.map(|message| message.and_then(|message| hold.take(&message).map(|()| message))))
+    })
 }

@@ -21,6 +21,17 @@ pub mod example {
     ucrpc::include_proto!("example");
 }
 
+pub mod ledger {
+    // Many programs have this import next to generated code, where it must not make a method ambiguous.
+    #[allow(unused_imports)]
+    use ucrpc::prost::Message;
+    ucrpc::include_proto!("ledger");
+}
+
+pub mod meter {
+    ucrpc::include_proto!("meter");
+}
+
 pub fn note(payload: impl Into<ucrpc::Bytes>) -> Note {
     Note { payload: payload.into(), ..Note::default() }
 }

@@ -1,6 +1,7 @@
 //! gRPC and JSON with tonic, grpcio, nginx and curl. `cargo xtask test grpc` runs the tests that need the last three.
 
 mod channel;
+mod decoded;
 mod demanding;
 mod frames;
 mod grpcio;
@@ -10,6 +11,7 @@ mod limits;
 mod nginx;
 mod outcomes;
 mod proxies;
+mod schemas;
 mod stopping;
 mod tls;
 mod tonic_client;

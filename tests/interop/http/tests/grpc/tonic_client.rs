@@ -131,7 +131,7 @@ async fn health_needs_no_credentials_and_follows_the_server() {
     assert_eq!(states.message().await.unwrap_err().code(), Code::Unavailable);
 }
 
-async fn reflect(address: SocketAddr, question: Question) -> Result<Found, Code> {
+pub(crate) async fn reflect(address: SocketAddr, question: Question) -> Result<Found, Code> {
     let request = ServerReflectionRequest { host: "here".into(), message_request: Some(question) };
     let mut client = ServerReflectionClient::new(connect(address));
     let answers =
