@@ -28,7 +28,6 @@ pub const CASES: &[Case] = cases![
     calls_keep_their_order_behind_a_full_queue: TRANSPORTS,
     held_calls_take_the_next_connection_in_order_and_without_a_retry: &[TCP],
     requests_that_wait_for_room_keep_their_order_when_their_connection_breaks: &[TCP],
-    requests_that_wait_for_room_fail_with_their_connection_if_retries_are_off: &[TCP],
     calls_of_a_lazy_channel_are_sent_before_they_are_polled: &[TCP, SHM],
     a_stream_takes_tcp_before_it_would_time_out: &[SHM],
     a_byte_stream_keeps_its_channel_on_tcp_until_it_closes: &[SHM],

@@ -274,8 +274,9 @@ fn retries_stay_within_their_budget(bed: &Bed) {
     let channel = bed.channel(&server).retry(policy).budget(budget).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     let calls = 200;
-    let under_way: Vec<_> = (0..calls).map(|_| client.echo(EchoRequest::default()).into_future()).collect();
-    for call in under_way {
+    // An unmarked call is not repeated behind a later call of its thread.
+    let call = |_| client.echo(EchoRequest::default()).repeatable(true).into_future();
+    for call in Vec::from_iter((0..calls).map(call)) {
         assert_eq!(channel.block_on(call).unwrap_err().code(), Code::ELIMIT);
     }
     let stats = channel.stats();

@@ -7,9 +7,11 @@
 mod attempt;
 mod extended;
 mod schedule;
+mod starts;
 mod state;
 mod waiting;
 
 pub(super) use self::extended::Opens;
+pub(super) use self::starts::Starts;
 pub(super) use self::state::CallState;
 pub(super) use self::waiting::UnsentCall;

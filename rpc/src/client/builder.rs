@@ -9,11 +9,12 @@ use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::__private::{for_outages, outage};
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
+use super::attempts::Starts;
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
 use super::inner::{ChannelInner, Settings};
 use super::interceptor::ClientInterceptor;
-use super::retry::{Backoff, Budget, BudgetConfig, RetryPolicy};
+use super::retry::{Backoff, Budget, BudgetConfig, RetryOn, RetryPolicy};
 use crate::Deadline;
 use crate::Status;
 use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
@@ -452,7 +453,10 @@ impl ChannelBuilder {
         settings.connection = for_outages(settings.connection, settings.outage_timeout.unwrap_or_default());
         settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
         settings.has_own_place = has_own_place;
+        let orders_retries =
+            subchannels.all.len() == 1 && !is_pooled && matches!(settings.retry.on, RetryOn::NotStarted);
         let inner = Arc::new(ChannelInner {
+            starts: orders_retries.then(Starts::new),
             timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),
             is_plain: settings.is_plain(),
             settings,

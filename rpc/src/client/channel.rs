@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use prost::Message;
-use ucrpc_transport::ConnectionInfo;
+use ucrpc_transport::{__private::gate::Change, ConnectionInfo};
 
 use super::call::{RawCall, RawCaller};
 use super::channel_call::ChannelCall;
@@ -96,7 +96,8 @@ impl Channel {
         let new = credentials.into();
         let old = self.inner.credentials.lock().replace(new.clone());
         if old != Some(new) {
-            self.inner.conns().iter().for_each(|conn| conn.retire());
+            self.inner.conns().iter().for_each(|conn| conn.dismiss(Change::Credentials));
+            self.inner.closing().inspect(|conn| conn.dismiss(Change::Credentials));
         }
     }
 

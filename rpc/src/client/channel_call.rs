@@ -77,6 +77,12 @@ impl ChannelCall {
         self.boxed.as_mut()?.state.as_mut()
     }
 
+    /// The state, unless the call waits in the channel's queue or is about to.
+    #[inline(always)]
+    fn own_state(&mut self) -> Option<&mut CallState> {
+        self.state().filter(|state| !state.is_sent_by_others())
+    }
+
     /// Takes the stream that was opened, after the call has succeeded.
     pub(super) fn take_stream(&mut self) -> Option<Owner> {
         self.state()?.take_stream()
@@ -93,7 +99,7 @@ impl ChannelCall {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Response<M>, Status>> {
-        let polled = match self.state() {
+        let polled = match self.own_state() {
             Some(state) => {
                 state.is_typed = true;
                 state.poll(cx)
@@ -110,7 +116,12 @@ impl ChannelCall {
         if let Some(streaming) = &self.streaming {
             return streaming.lock().as_mut().poll(cx);
         }
-        let (Some(boxed), Some(unsent)) = (&mut self.boxed, &self.unsent) else { unreachable!("one has the state") };
+        if let Some(retry) = self.boxed.as_mut().and_then(|boxed| boxed.state.take()) {
+            self.unsent = Some(UnsentCall::new(retry));
+        }
+        let (Some(boxed), Some(unsent)) = (&mut self.boxed, &mut self.unsent) else {
+            unreachable!("one has the state")
+        };
         let state = boxed.state.insert(ready!(unsent.poll(cx)));
         (self.unsent, state.is_typed) = (None, is_typed);
         state.poll(cx)
@@ -122,7 +133,7 @@ impl Future for ChannelCall {
 
     #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.state() {
+        match self.own_state() {
             Some(state) => state.poll(cx),
             None => self.poll_without_state(cx, false),
         }

@@ -10,8 +10,9 @@ use ucrpc_transport::__private::outage::{ClientRules, Role};
 use ucrpc_transport::__private::{has_own_keepalive, peer};
 use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 
+use super::attempts::Starts;
 use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
-use super::connection::{Conn, ConnTerms};
+use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
@@ -41,6 +42,8 @@ pub(super) struct ChannelInner {
     /// A copy of [`Settings::is_plain`], which saves each call four checks.
     pub(super) is_plain: bool,
     pub(super) budget: Budget,
+    /// Set if retries keep the order of each task's calls.
+    pub(super) starts: Option<Starts>,
     /// Counts what is rare. `calls` is the only counter that every call changes.
     pub(super) counters: Arc<Counters>,
     pub(super) calls: ShardedCounter<CALL_SHARDS>,
@@ -106,8 +109,14 @@ impl ChannelInner {
         self.subchannels.all.len() == 1
     }
 
+    /// Returns true if that connection is shared, so that its reader sends the waiting calls.
+    #[inline]
+    pub(super) fn sends_in_order(&self) -> bool {
+        self.has_one_connection() && !self.subchannels.is_pooled
+    }
+
     pub(super) fn new_conn(
-        &self,
+        self: &Arc<Self>,
         on: &Arc<Subchannel>,
         connection: &Connection,
         buffers: Arc<ReceiveBuffers>,
@@ -122,21 +131,16 @@ impl ChannelInner {
             self.tunnel.clone(),
         );
         let is_native = connection.info().is_some_and(|info| info.framing.is_none());
-        let outage_rules = self.outage_rules(is_native);
-        let terms = ConnTerms {
-            max_message: self.max_message,
-            linger: self.connection.linger,
-            is_only: self.has_one_connection(),
-            counters: self.counters.clone(),
-        };
-        let conn = Conn::new(on, connection, streams, buffers, terms, &outage_rules);
+        let conn = Conn::new(self, on, connection, streams, buffers);
 
-        if peer(&conn.sender).can_be_cut_off() && !matches!(on.endpoint.address, Address::UcxCm(_)) {
-            conn.update_rules(|rules| *rules = outage_rules);
+        let mut outage_rules = self.outage_rules(is_native);
+        if !peer(&conn.sender).can_be_cut_off() || matches!(on.endpoint.address, Address::UcxCm(_)) {
+            outage_rules.never_ask();
         }
-        if matches!(on.endpoint.address, Address::Tcp(_)) {
-            conn.state_terms_first();
-        }
+        // No question can go ahead of the first request on `tcp://`.
+        conn.calls().first_terms =
+            outage_rules.first_terms().filter(|_| matches!(on.endpoint.address, Address::Tcp(_)));
+        conn.update_rules(|rules| *rules = outage_rules);
         if matches!(on.endpoint.address, Address::Auto(_)) {
             peer(&conn.sender).watch_transfers();
         }
@@ -216,6 +220,11 @@ impl ChannelInner {
     /// The open connections to all servers.
     pub(super) fn conns(&self) -> Vec<Arc<Conn>> {
         self.of_subchannels(Subchannel::open)
+    }
+
+    /// The connection that the calls in the queue wait for, if it takes no more requests.
+    pub(super) fn closing(&self) -> Option<Arc<Conn>> {
+        self.subchannels.all.first()?.current().filter(|conn| conn.calls().gate.is_closing())
     }
 
     /// Ends the text of a timeout with what the channel is waiting for: a connection that is opening, or a leader.

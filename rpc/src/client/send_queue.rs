@@ -1,4 +1,4 @@
-//! Frames that wait for capacity in the transport.
+//! Frames that wait for capacity in the transport. Requests that must keep their order wait in the channel's queue instead.
 //!
 //! The connection's reader sends them in order. If each caller tried by itself, the last to be woken would never find capacity. And
 //! if they took turns, a caller that does not poll its call would hold up the others.
@@ -30,8 +30,6 @@ pub(super) struct SendQueue {
     frames: BTreeMap<(Lane, i64), Option<Frame>>,
     /// Both lanes wait for the main connection, and take it in the order of their calls.
     pub(super) keeps_order: bool,
-    /// The ids of requests that an ended connection has not sent, by the numbers of their calls. They go ahead of the main lane's others.
-    handed_over: BTreeMap<u64, i64>,
 }
 
 impl SendQueue {
@@ -62,11 +60,6 @@ impl SendQueue {
 
     pub(super) fn push(&mut self, lane: Lane, id: i64, frame: Frame) {
         self.frames.insert((lane, id), Some(frame));
-    }
-
-    /// Lets a waiting request, whose call has this `number` and comes from an ended connection, go ahead of those of later calls.
-    pub(super) fn put_ahead(&mut self, number: u64, id: i64) {
-        self.handed_over.insert(number, id);
     }
 
     /// Moves the requests of at least `len` bytes to the side lane, and returns their ids.
@@ -108,12 +101,6 @@ impl SendQueue {
 
     /// Takes the frame that has waited longest. It keeps its place until [`Self::after_sending`].
     pub(super) fn next(&mut self, lane: Lane) -> Option<(i64, Frame)> {
-        while let Some(first) = self.handed_over.first_entry().filter(|_| lane == Lane::Main) {
-            match self.frames.get_mut(&(lane, *first.get())).and_then(Option::take) {
-                Some(frame) => return Some((*first.get(), frame)),
-                None => _ = first.remove(),
-            }
-        }
         self.frames
             .range_mut((lane, i64::MIN)..=(lane, i64::MAX))
             .find_map(|((_, id), frame)| Some((*id, frame.take()?)))

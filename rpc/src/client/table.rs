@@ -7,14 +7,17 @@
 //! of answers, which is faster than a lock-free table, whose slots would move between cores one by one.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use ucrpc_transport::__private::outage::ClientRules;
+use rustc_hash::FxHashMap;
+use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 
+use super::balance::Place;
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
-use super::send_queue::{Lane, SendQueue};
+use super::send_queue::SendQueue;
 use crate::moves::fill;
 use crate::{Code, Status};
 
@@ -22,7 +25,7 @@ use crate::{Code, Status};
 const PLACE_BITS: u32 = 20;
 
 /// Attempts in flight on one connection.
-const MAX_CALLS: usize = 1 << PLACE_BITS;
+pub(super) const MAX_CALLS: usize = 1 << PLACE_BITS;
 
 /// The number of attempts from which the ids begin again. They have room for twice as many.
 const RENUMBER_FROM: u64 = 1 << (62 - PLACE_BITS);
@@ -67,8 +70,10 @@ pub(super) struct CallTable {
     slots: Vec<Slot>,
     /// No further attempt can enter.
     ended: bool,
-    /// The connection has ended while attempts waited.
-    has_lost_calls: bool,
+    /// Attempts enter only while it is open.
+    pub(super) gate: Gate,
+    /// How long the first request asks the server to wait through an outage, until that request has left.
+    pub(super) first_terms: Option<Duration>,
     /// From then on, an attempt first checks that the server has not closed the connection.
     pub(super) check_at: Option<Instant>,
     pub(super) queue: SendQueue,
@@ -80,6 +85,11 @@ pub(super) struct CallTable {
     pub(super) movable: BTreeSet<i64>,
     /// The ids of the open byte streams, and of some that have ended.
     pub(super) byte_streams: Vec<i64>,
+    /// The places of refused attempts in the channel's queue, until their callers take them. Drop none under the table's lock.
+    pub(super) places: FxHashMap<i64, Place>,
+    pub(super) place_numbers: Option<Range<u64>>,
+    /// The attempts that `entered` no longer counts.
+    renumbered: u64,
 }
 
 /// An attempt that has entered the table.
@@ -90,7 +100,9 @@ pub(super) struct Entered {
     pub(super) waiting: usize,
     /// Other callers were woken together with this one, or have sent since the last answer. More requests are then likely to follow.
     pub(super) has_company: bool,
-    /// Frames wait for room in the transport, and the request must not overtake them.
+    /// The request is the head of the channel's queue, which the reader is sending.
+    pub(super) is_from_queue: bool,
+    /// The request cannot go straight to the transport, because frames wait for room or the connection holds requests back.
     pub(super) must_queue: bool,
     /// The reader has to set its timer to an earlier time.
     pub(super) rearm: bool,
@@ -129,7 +141,7 @@ pub(super) enum Rearmed {
 impl CallTable {
     #[inline(always)]
     pub(super) fn enter(&mut self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Entered, Refusal> {
-        if self.ended {
+        if self.ended || !self.gate.is_open() {
             return Err(Refusal::Ended);
         }
         let place = self.first_free;
@@ -151,7 +163,8 @@ impl CallTable {
         let rearm = self.deadlines.set(&mut slot.timer, place, wake_at);
         self.round = self.round.max(1) + 1;
         let has_company = self.round > 2;
-        Ok(Entered { id, waiting: self.waiting, has_company, must_queue: self.queue.holds_up_requests(), rearm })
+        let must_queue = self.queue.holds_up_requests() || self.outage.is_holding() || self.first_terms.is_some();
+        Ok(Entered { id, waiting: self.waiting, has_company, is_from_queue: false, must_queue, rearm })
     }
 
     /// Lets the ids begin again, unless the send queue has requests, whose order is that of their ids. After twice
@@ -159,7 +172,7 @@ impl CallTable {
     #[cold]
     fn renumber(&mut self) {
         if self.queue.older_lane().is_none() {
-            self.entered = 1;
+            self.renumbered += std::mem::replace(&mut self.entered, 1) - 1;
         }
     }
 
@@ -263,7 +276,7 @@ impl CallTable {
 
     /// Takes out all attempts. No further one can enter.
     pub(super) fn end(&mut self) -> Vec<MailSender> {
-        self.has_lost_calls = std::mem::take(&mut self.waiting) > 0;
+        self.waiting = 0;
         self.deadlines = Deadlines::default();
         self.ended = true;
         self.slots.iter_mut().filter_map(|slot| slot.mailbox.take()).collect()
@@ -285,13 +298,18 @@ impl CallTable {
         self.movable.len() >= self.waiting && self.slots.iter().all(is_movable)
     }
 
-    /// Returns true if the main lane may have requests, and not only the cancels of a connection that closes in order.
-    pub(super) fn may_have_unsent_requests(&self) -> bool {
-        (self.waiting > 0 || self.has_lost_calls) && self.queue.has_frames(Lane::Main)
+    /// How many attempts have entered.
+    pub(super) fn admitted(&self) -> u64 {
+        self.renumbered + self.entered
     }
 
-    pub(super) fn has_been_used(&self) -> bool {
-        self.entered > 0
+    pub(super) fn contains(&self, id: i64) -> bool {
+        self.slots.get(Self::place(id)).is_some_and(|slot| slot.id == id && slot.mailbox.is_some())
+    }
+
+    /// The ids of the attempts without an answer, in the order in which they have entered.
+    pub(super) fn ids(&self) -> BTreeSet<i64> {
+        self.slots.iter().filter(|slot| slot.mailbox.is_some()).map(|slot| slot.id).collect()
     }
 
     pub(super) fn waiting(&self) -> usize {
@@ -303,8 +321,10 @@ impl CallTable {
 mod tests {
     use super::*;
     use crate::client::mailbox::Mailbox;
+    use crate::client::send_queue::Lane;
 
     fn enter(table: &mut CallTable) -> Option<i64> {
+        table.gate.open();
         table.enter(Mailbox::default().open().0, None).ok().map(|entered| entered.id)
     }
 

@@ -97,8 +97,8 @@ pub async fn held_calls_take_the_next_connection_in_order_and_without_a_retry(_:
 }
 
 pub async fn requests_that_wait_for_room_keep_their_order_when_their_connection_breaks(_: &Over) {
-    for has_moved in [false, true] {
-        let scene = Scene::start(RetryOn::NotStarted).await;
+    for (has_moved, on) in [(false, RetryOn::NotStarted), (true, RetryOn::NotStarted), (false, RetryOn::Never)] {
+        let scene = Scene::start(on).await;
         let old = scene.newest();
         old.hold_data(true);
         let mut calls: Vec<_> = (1..=100).map(|number| scene.call(number, BLOCK)).collect();
@@ -106,25 +106,15 @@ pub async fn requests_that_wait_for_room_keep_their_order_when_their_connection_
             calls.extend(scene.reconnect_for(101..=110).await);
             old.cut();
         } else {
+            let connects = scene.client.caller().stats().connects;
             old.cut();
-            SOON.until("the channel notices the break", || scene.client.caller().transports().is_empty()).await;
+            SOON.until("the channel connects again", || scene.client.caller().stats().connects > connects).await;
             calls.extend((101..=110).map(|number| scene.call(number, 0)));
         }
 
         let results = scene.finish(calls).await;
         assert!(results.len() > 20, "too few requests have waited: {results:?}");
         let first = 111 - results.len() as u32;
-        assert_eq!(results, (first..=110).map(|number| (number, u32::from(number <= 100))).collect::<Vec<_>>());
+        assert_eq!(results, (first..=110).map(|number| (number, 0)).collect::<Vec<_>>());
     }
-}
-
-pub async fn requests_that_wait_for_room_fail_with_their_connection_if_retries_are_off(_: &Over) {
-    let scene = Scene::start(RetryOn::Never).await;
-    let old = scene.newest();
-    old.hold_data(true);
-    let calls = (1..=100).map(|number| scene.call(number, BLOCK)).collect();
-    old.cut();
-    SOON.until("the channel notices the break", || scene.client.caller().transports().is_empty()).await;
-    scene.client.caller().connected().await.unwrap();
-    assert_eq!(scene.finish(calls).await, []);
 }

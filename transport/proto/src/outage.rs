@@ -15,7 +15,7 @@ pub mod transfer;
 use std::time::Duration;
 
 pub use self::answers::{Acknowledgements, Answers, QUIET_DEADLINE};
-pub use self::rules::{ClientRules, Load, Role, ServerRules, Terms, Verdict};
+pub use self::rules::{ClientRules, Load, Role, ServerRules, Terms, Traffic, Trouble, Verdict};
 
 /// The feature of a side whose byte streams wait through an outage of UCX.
 pub const FEATURE: u64 = 8192;

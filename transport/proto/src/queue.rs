@@ -37,6 +37,7 @@
 //! # Ok::<(), PushError<&str>>(())
 //! ```
 
+mod departures;
 mod exit;
 mod fork;
 pub mod handover;
@@ -47,6 +48,7 @@ pub mod primitive;
 mod ring;
 mod wake;
 
+pub use departures::Departures;
 pub use exit::at_exit;
 pub use fork::Process;
 pub use mpsc::{Limits, PushError, Receiver, Sender, bounded, elastic};

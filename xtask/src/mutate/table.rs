@@ -31,7 +31,10 @@ const QUOTA_AND_STOP: &str = "UCRPC_SEED=68 UCRPC_SESSIONS=4 \
                             cargo test --workspace --test ordinary -- tcp/generated_conversations_keep_the_guarantees";
 
 /// The line that tries every short sequence of events on a channel's connections.
-const SEQUENCES: &str = "cargo test -p ucrpc-proto --lib -- succession::tests::no_sequence";
+const SEQUENCES: &str = "cargo test -p ucrpc-proto --lib -- gate::tests::no_sequence";
+
+/// The line that simulates a channel and its servers.
+const GUARANTEES: &str = "cargo test --workspace --test guarantees";
 
 /// The line that tries every order of events on a side connection.
 const SIDE_PROTOCOL: &str = "cargo test -p ucrpc-proto --lib -- flows::sides::tests";
@@ -85,31 +88,31 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "left-bytes",
-        file: "transport/proto/src/succession.rs",
+        file: "transport/proto/src/outage/rules.rs",
         from: "_ if has_messages => Verdict::Wait,",
         to: "",
         test: SEQUENCES,
     },
     Mutation {
         name: "moved-from-bytes",
-        file: "transport/proto/src/succession.rs",
-        from: "&& !is_held && !is_needed",
-        to: "&& !is_held && (is_needed || !is_held)",
+        file: "transport/proto/src/gate.rs",
+        from: "self.change.is_some() && !is_needed",
+        to: "self.change.is_some() && (is_needed || self.is_open())",
         test: SEQUENCES,
     },
     Mutation {
         name: "passed-silent-bytes",
-        file: "transport/proto/src/succession.rs",
+        file: "transport/proto/src/outage/rules.rs",
         from: "has_messages && cause == Cause::Path",
         to: "has_messages && cause == Cause::Unknown",
         test: SEQUENCES,
     },
     Mutation {
         name: "ignored-fence",
-        file: "transport/proto/src/succession.rs",
-        from: "is_behind |= stage.open_fences > 0 ||",
-        to: "is_behind |= stage.open_fences > 100 ||",
-        test: FAULTS,
+        file: "transport/proto/src/gate.rs",
+        from: "Phase::Spare | Phase::Answered)",
+        to: "Phase::Spare | Phase::Fenced | Phase::Answered)",
+        test: GUARANTEES,
     },
     Mutation {
         name: "lost-bell",

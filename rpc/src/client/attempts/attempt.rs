@@ -1,7 +1,6 @@
 //! One attempt of a call. Dropping it before its answer cancels it.
 
-use std::sync::atomic::Ordering;
-use std::task::{Context, Waker};
+use std::task::Context;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::{Mail, peer};
@@ -115,12 +114,6 @@ impl Attempt {
         self.conn().calls().queue.contains(self.id)
     }
 
-    /// Returns true if the connection has ended without sending the request. The mailbox then has the reason.
-    pub(super) fn is_stranded(&mut self) -> bool {
-        let has_mail = |mailbox: &mut MailReceiver| mailbox.poll(&Context::from_waker(Waker::noop())) == Mail::Sent;
-        self.conn().has_ended.load(Ordering::Acquire) && self.is_unsent() && self.mailbox.as_mut().is_some_and(has_mail)
-    }
-
     /// Takes back the caller's buffer, if no attachment arrived.
     #[inline]
     fn reclaim(&mut self) -> Option<ResponseMemory> {
@@ -144,6 +137,8 @@ impl Attempt {
         self.return_buffer(options);
         self.mailbox = None;
         self.conn().calls().remove(self.id);
+        let _place = self.conn().calls().places.remove(&self.id);
+        self.conn().depart();
         if matches!(why, NotSent::Connection(_)) {
             self.ended(Outcome::Failed, self.waited);
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::attempt::Attempt;
 use crate::alarm::Alarm;
 use crate::call::Decoded;
-use crate::client::balance::Search;
+use crate::client::balance::{Place, Search};
 use crate::client::connection::{Conn, NotSent};
 use crate::client::ending::CallEnd;
 use crate::streaming::StreamConfig;
@@ -31,6 +31,12 @@ pub(super) struct Extended {
     pub(super) number: u64,
     /// The call needs a connection for a request that has never left, and any that opens may send it.
     pub(super) is_new: bool,
+    /// The channel's queue has the call, as an [`UnsentCall`](super::UnsentCall).
+    pub(super) is_shared: bool,
+    /// Where the call returns to the channel's queue, after a stopping server has refused it.
+    pub(super) place: Option<Place>,
+    /// The server of the last attempt is known to be concurrent, so a retry keeps no order.
+    pub(super) is_unordered: bool,
     /// It may wait in the channel's queue, and has to leave that at its end.
     pub(super) is_queued: bool,
     pub(super) search: Search,
@@ -49,7 +55,7 @@ pub(super) struct Extended {
     /// The retries that only waited for a leader. They count against no limit.
     pub(super) free_retries: u32,
     /// How many connections have ended before they had sent the request.
-    pub(super) hand_overs: u32,
+    pub(super) unsent_ends: u32,
     /// Whether the retry policy and the budget let the call leave a stuck transfer. `None` until a transfer gets stuck, and after each retry.
     pub(super) may_move: Option<bool>,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.

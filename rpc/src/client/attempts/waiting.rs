@@ -1,16 +1,15 @@
-//! A call whose request has not left yet. Its caller shares it with the channel's wait queue, so that whoever opens a connection can
-//! send it, in the order of the calls. On a channel with one connection, that includes a request in a connection's send queue.
-//!
-//! A caller that polls also looks for a connection itself, and so learns of failures and of its deadline.
+//! A call whose request has not left yet. It has no attempt, and its caller shares it with the channel's queue, so that it is sent
+//! whether it is polled or not. A caller that polls learns of failures to connect, and of its deadline.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use ucrpc_transport::__private::Mutex;
+use ucrpc_transport::__private::{Mutex, Waiting, is_deferred};
 
 use super::state::CallState;
 use crate::call::MethodName;
-use crate::client::balance::{Pick, Picked, Sending, Unsent};
+use crate::client::balance::{Pick, Picked, Sending, Subchannel, Unsent};
+use crate::client::connection::Conn;
 
 /// `None` after the caller has taken the state back, or has dropped the call.
 type Shared = Mutex<Option<CallState>>;
@@ -22,38 +21,66 @@ impl Unsent<Picked> for Shared {
 }
 
 /// The caller's side of the call. Dropping it cancels the call.
-pub(in crate::client) struct UnsentCall(Arc<Shared>);
+pub(in crate::client) struct UnsentCall(Arc<Shared>, Option<Box<InLine>>);
+
+/// The wait of a call that only the reader of the subchannel's current connection sends. The caller may run that reader's loop.
+struct InLine {
+    subchannel: Arc<Subchannel>,
+    conn: Weak<Conn>,
+    waiting: Waiting,
+}
 
 impl UnsentCall {
     /// Adds a call to its channel's queue, and starts to connect.
     #[cold]
-    pub(in crate::client) fn new(mut state: CallState) -> Self {
-        let channel = state.channel.clone();
-        let extended = state.extended();
-        let (number, for_stream) = (extended.number, extended.opens.is_some());
-        let call = Self(Arc::new(Mutex::new(Some(state))));
-        channel.queue.add_unsent(number, call.0.clone());
-        // A connection may have opened since the call has looked.
-        if call.0.send(&|for_stream, options| channel.pick_first(for_stream, options)) == Sending::Done {
+    pub(in crate::client) fn new(state: CallState) -> Self {
+        let (channel, shared) = (state.channel.clone(), Arc::<Shared>::default());
+        let (number, for_stream) = shared.lock().insert(state).join_queue(shared.clone());
+        let only = channel.subchannels.all.first().filter(|_| channel.has_one_connection());
+
+        if let Some(only) = only {
+            only.wake_current();
+            only.connect(&channel, for_stream);
+        } else if shared.send(&|for_stream, options| channel.pick_first(for_stream, options)) == Sending::Done {
+            // A connection has opened since the call has looked. Otherwise, picking has begun to connect.
             channel.queue.remove_unsent(number);
         }
-        if let [only] = channel.subchannels.all.as_slice() {
-            // With several subchannels or servers, picking has done that.
-            only.connect(&channel, for_stream);
-        }
-        call
+        let in_line = |only: &Arc<Subchannel>| InLine {
+            subchannel: only.clone(),
+            conn: Weak::new(),
+            waiting: Waiting::default(),
+        };
+        Self(shared, only.map(in_line).map(Box::new))
     }
 
     /// Returns the state when the request has left or the call has ended. So the caller waits for the answer, and runs the
     /// interceptors, without a lock that a dispatcher may wait for.
-    pub(in crate::client) fn poll(&self, cx: &mut Context<'_>) -> Poll<CallState> {
+    pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CallState> {
+        if let Some(InLine { subchannel, conn, waiting }) = self.1.as_deref_mut() {
+            let current = subchannel.current();
+            let weak = current.as_ref().map_or_default(Arc::downgrade);
+            if !conn.ptr_eq(&weak) {
+                (*conn, *waiting) = (weak, Waiting::default());
+            }
+            let is_unsent = || self.0.lock().as_ref().is_some_and(CallState::is_sent_by_others);
+            if let Some(current) = current.filter(|_| is_unsent()) {
+                current.sender.poll_loop(waiting, cx, &is_unsent);
+                if is_deferred(waiting) {
+                    return Poll::Pending;
+                }
+            }
+        }
         self.take_if(|state| state.poll_begin(cx).is_ready()).map_or(Poll::Pending, Poll::Ready)
     }
 
     fn take_if(&self, is_due: impl FnOnce(&mut CallState) -> bool) -> Option<CallState> {
         let mut state = self.0.lock().take_if(is_due)?;
-        let number = state.extended().number;
+        let extended = state.extended();
+        extended.is_shared = false;
+        let number = extended.number;
         state.channel.queue.remove_unsent(number);
+        // The reader may be waiting for the end of this call's backoff.
+        self.1.iter().filter(|_| state.attempt.is_none()).for_each(|line| line.subchannel.wake_current());
         Some(state)
     }
 

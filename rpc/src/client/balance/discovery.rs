@@ -338,7 +338,7 @@ impl DiscoveryTask {
         let listed = || self.servers.iter().map(|tracked| &tracked.server);
         let opening = listed().filter(|server| server.is_due && server.state == ServerState::Connecting).count();
         let open = listed().filter(|server| server.is_open()).count();
-        (1..opening.min(inner.queue.unsent().len())).contains(&open)
+        (1..opening.min(inner.queue.unsent_len())).contains(&open)
             && now < *self.gathers_since.get_or_insert(now) + GATHER_TIMEOUT
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct LastConnection(Weak<Conn>);
 
 impl ChannelInner {
     /// Does the same as [`Self::pick_first`]. A channel with one connection takes no lock if that is the `last` one: a connection is its
-    /// subchannel's current one for as long as it takes calls.
+    /// subchannel's newest one for as long as it takes calls. On such a channel, a call does not overtake those in the queue.
     #[inline(always)]
     pub(crate) fn pick_for_new(
         self: &Arc<Self>,
@@ -28,9 +28,15 @@ impl ChannelInner {
         for_stream: bool,
         options: &CallOptions,
     ) -> Option<Picked> {
-        let ([only], false) = (self.subchannels.all.as_slice(), self.subchannels.is_pooled || for_stream) else {
+        let ([only], false) = (self.subchannels.all.as_slice(), self.subchannels.is_pooled) else {
             return self.pick_first(for_stream, options);
         };
+        if !self.queue.is_empty() {
+            return None;
+        }
+        if for_stream {
+            return only.pick(true);
+        }
         let is_current = |conn: &Arc<Conn>| Arc::ptr_eq(&conn.subchannel, only) && conn.takes_calls();
         let conn = match last.0.upgrade().filter(is_current) {
             Some(conn) => conn,
@@ -84,6 +90,13 @@ impl ChannelInner {
             None => self.subchannels.find(self, search, call),
         };
         let result = match found {
+            // The reader sends the call. It may have skipped a stream that is no longer waiting for an upgrade.
+            Found::Open(picked) if self.sends_in_order() => {
+                if search.for_stream {
+                    picked.conn.subchannel.wake_current();
+                }
+                return Poll::Pending;
+            }
             Found::Open(picked) => Ok(picked),
             Found::Down(status) => Err(status),
             Found::Taken => return Poll::Pending,

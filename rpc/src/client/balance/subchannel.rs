@@ -13,6 +13,7 @@
 //! | any | shutdown | the channel or its dispatcher is gone, or the list has dropped the server |
 
 mod connect;
+mod current;
 mod reconnect;
 mod takeover;
 #[cfg(test)]
@@ -20,14 +21,15 @@ mod tests;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
-use ucrpc_transport::__private::{Retry, outage::Succession, route};
+use ucrpc_transport::__private::{Retry, gate::Change, route};
 use ucrpc_transport::{__private::Mutex, Address, Observer, Transport};
 
+pub(crate) use self::current::Place;
 use self::reconnect::Reconnect;
 use super::choice::Outcome;
 use super::endpoint::Endpoint;
@@ -128,6 +130,10 @@ struct Core {
     dialler: Option<Waker>,
     /// The connection that the dialler is opening.
     opening: Option<Observer>,
+    /// Only on a channel with one connection. Its table's lock comes after this one.
+    current: Option<Arc<Conn>>,
+    /// During an upgrade, the streams with lower numbers in the channel's queue do not wait for it.
+    first_waiting_stream: u64,
 }
 
 impl Core {
@@ -147,15 +153,13 @@ pub(crate) struct Subchannel {
     /// Its place among the server's subchannels.
     pub(crate) number: u32,
     core: CachePadded<Mutex<Core>>,
-    queue: Arc<WaitQueue<Picked>>,
+    pub(crate) queue: Arc<WaitQueue<Picked>>,
     /// Set if each call needs a connection to itself.
     pool: Option<Arc<Pool>>,
     pub(crate) health: CachePadded<Health>,
     pub(crate) membership: Option<Membership>,
     /// In a cluster, it has carried a stream.
     pub(crate) has_streamed: AtomicBool,
-    /// Its connections that have not ended. Nobody takes another lock while holding this one.
-    pub(in crate::client) succession: Mutex<Succession<Weak<Conn>>>,
     pub(in crate::client) side_pause: SidePause,
 }
 
@@ -200,6 +204,8 @@ impl Subchannel {
             has_late_call: false,
             dialler: None,
             opening: None,
+            current: None,
+            first_waiting_stream: 0,
         };
         Arc::new(Self {
             endpoint,
@@ -210,7 +216,6 @@ impl Subchannel {
             health: CachePadded::default(),
             membership,
             has_streamed: AtomicBool::new(false),
-            succession: Mutex::new(Succession::new()),
             side_pause: SidePause::default(),
         })
     }
@@ -244,7 +249,10 @@ impl Subchannel {
             // Before anybody sees the new state, because calls that remember this connection do not take the lock.
             conn.retired.store(true, Ordering::Release);
         }
+        let is_down = matches!(core.state, State::TransientFailure { .. } | State::Shutdown);
+        let current = core.promote_spare();
         drop(core);
+        current.inspect(|conn| conn.streams.wake_task());
         if is_news {
             if let State::Ready(conn, _) = before {
                 conn.retire();
@@ -252,6 +260,10 @@ impl Subchannel {
             self.notify_discovery();
         }
         waiters.into_iter().for_each(|numbers| self.queue.wake(numbers));
+        if is_down && self.membership.is_none() && !self.queue.is_empty() {
+            // Calls that have waited for the last connection to take them have not asked for this news.
+            self.queue.wake(..);
+        }
         self.wake_task();
     }
 
@@ -278,7 +290,9 @@ impl Subchannel {
         if core.is_taken {
             return None;
         }
-        let picked = Picked::new(core.state.usable(for_stream)?.clone(), self.number);
+        // A call of a pool does not wait in the queue that a spare's reader will send.
+        let is_spare = |conn: &Arc<Conn>| self.pool.is_some() && conn.is_only && !conn.calls().gate.is_open();
+        let picked = Picked::new(core.state.usable(for_stream).filter(|conn| !is_spare(conn))?.clone(), self.number);
         if self.pool.is_some() {
             self.update(core, |core| core.is_taken = true);
         }
@@ -402,6 +416,7 @@ impl Subchannel {
     /// The channel or its dispatcher is gone, or its list has dropped the server.
     pub(crate) fn shut_down(&self) {
         self.enter(self.lock(), State::Shutdown);
+        self.current().inspect(|conn| conn.dismiss(Change::End));
     }
 
     /// A connection has ended. The next call that needs one connects again.
@@ -414,16 +429,6 @@ impl Subchannel {
             self.note_break(conn);
         }
         self.forget(conn, why);
-    }
-
-    /// Sends the calls that wait in the channel's queue, as far as the open connection takes them.
-    pub(crate) fn send_waiting_calls(&self) {
-        self.queue.send(&|for_stream, _| self.pick(for_stream));
-    }
-
-    /// Its connections that have not ended, including those that take no more calls.
-    fn connections(&self) -> Vec<Arc<Conn>> {
-        self.succession.lock().holds().filter_map(|(conn, _)| conn.upgrade()).collect()
     }
 
     /// A connection takes no more calls.

@@ -1,19 +1,25 @@
-//! The queue in which calls wait for a connection of their channel, in the order in which they were started.
+//! The queue in which calls wait for a connection of their channel, in the order in which they were started. If the channel has one
+//! connection, they also wait here until that can take them, and its reader [sends them](crate::client::drain).
 //!
 //! A call joins before it looks for a connection, so it misses no change. A subchannel wakes the calls that have asked it, a new
 //! snapshot of a cluster wakes all, and a pooled connection that comes free wakes the call whose turn it is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeBounds;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
+use std::time::Instant;
 
 use ucrpc_transport::__private::Mutex;
 
 use crate::call::CallOptions;
+use crate::client::table::MAX_CALLS;
 
-/// Picks an open connection for a call with these options. The flag says that the call opens a stream.
+/// New calls get the numbers from here on, and refused calls that return get those below.
+const FIRST_NUMBER: u64 = 1 << 62;
+
+/// Picks an open connection for a call with these options. The flag says that the call waits for the fastest transport.
 pub(crate) type Pick<'a, C> = &'a dyn Fn(bool, &CallOptions) -> Option<C>;
 
 /// A call whose request has not left yet. Whoever opens a connection sends it, whether its caller polls it or not.
@@ -25,18 +31,24 @@ pub(crate) trait Unsent<C>: Send + Sync {
 /// The result of [`Unsent::send`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sending {
-    Unchanged,
-    /// The call has tried a connection, and its request has still not left. Its caller must poll it again.
-    Pending,
+    /// There was no connection for the call.
+    Skipped,
+    /// The connection has not taken the request.
+    Declined,
+    /// The call is a retry, whose backoff ends then.
+    NotBefore(Instant),
     /// The request has left, or the call has ended.
     Done,
 }
+
+/// An unsent call. `None` is the [place](super::Place) of a refused call.
+type Entry<C> = Option<Arc<dyn Unsent<C>>>;
 
 /// The calls by their numbers. Each map has only those that a walk over it concerns.
 struct Waiters<C> {
     /// A call has none from a wake-up until its next poll.
     wakers: BTreeMap<u64, Waker>,
-    unsent: BTreeMap<u64, Arc<dyn Unsent<C>>>,
+    unsent: BTreeMap<u64, Entry<C>>,
 }
 
 /// The calls that wait for a connection of the type `C`, by their numbers.
@@ -49,19 +61,28 @@ pub(crate) struct WaitQueue<C> {
     /// The numbers of the waiters that need a free connection of a pool. Only the first of them may take one.
     turns: Mutex<BTreeSet<u64>>,
     numbers: AtomicU64,
-    /// How many unsent calls were ever added.
-    added: AtomicU64,
+    /// The lowest number that [`Self::numbers_ahead`] has returned.
+    lowest: AtomicU64,
+    /// A copy of whether `unsent` is empty, which each call of a channel with one connection reads.
+    is_empty: AtomicBool,
 }
 
 impl<C> WaitQueue<C> {
     pub(crate) fn new(is_pooled: bool) -> Self {
         let waiters = Mutex::new(Waiters { wakers: BTreeMap::new(), unsent: BTreeMap::new() });
-        Self { is_pooled, waiters, turns: Mutex::default(), numbers: 0.into(), added: 0.into() }
+        let [numbers, lowest] = [FIRST_NUMBER; 2].map(AtomicU64::new);
+        Self { is_pooled, waiters, turns: Mutex::default(), numbers, lowest, is_empty: true.into() }
     }
 
     /// A number for a call that may have to wait. The lowest is served first.
     pub(crate) fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Numbers ahead of all others, for the calls that one connection returns. Those have left before any call that still waits.
+    pub(crate) fn numbers_ahead(&self) -> Range<u64> {
+        let end = self.lowest.fetch_sub(MAX_CALLS as u64, Ordering::Relaxed);
+        end - MAX_CALLS as u64..end
     }
 
     /// Adds a call unless it is in the queue, and sets its waker.
@@ -110,47 +131,65 @@ impl<C> WaitQueue<C> {
         next.into_iter().for_each(|number| self.wake(number..=number));
     }
 
-    /// Adds a new call, for [`Self::send`] to send.
-    pub(crate) fn add_unsent(&self, number: u64, call: Arc<dyn Unsent<C>>) {
-        self.waiters.lock().unsent.insert(number, call);
-        self.added.fetch_add(1, Ordering::Release);
+    /// Returns true if there is no unsent call, and no place for one.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.is_empty.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn unsent_len(&self) -> usize {
+        self.waiters.lock().unsent.len()
+    }
+
+    /// Returns true if somebody polls one of the waiting calls.
+    pub(crate) fn is_awaited(&self) -> bool {
+        !self.waiters.lock().wakers.is_empty()
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<u64, Entry<C>>) -> T) -> T {
+        let mut waiters = self.waiters.lock();
+        let result = change(&mut waiters.unsent);
+        self.is_empty.store(waiters.unsent.is_empty(), Ordering::SeqCst);
+        result
+    }
+
+    /// Adds a call for others to send, or a place for one. Returns true if a place had this number.
+    pub(crate) fn add_unsent(&self, number: u64, call: Entry<C>) -> bool {
+        self.change(|unsent| unsent.insert(number, call)).is_some()
     }
 
     /// Undoes [`Self::add_unsent`].
     pub(crate) fn remove_unsent(&self, number: u64) {
-        let _call = self.waiters.lock().unsent.remove(&number);
+        drop(self.change(|unsent| unsent.remove(&number)));
     }
 
-    /// The unsent calls in order, with their numbers.
-    pub(crate) fn unsent(&self) -> Vec<(u64, Arc<dyn Unsent<C>>)> {
-        self.waiters.lock().unsent.iter().map(|(number, call)| (*number, call.clone())).collect()
+    /// Removes the places among these numbers that their calls have not taken.
+    pub(crate) fn free_places(&self, numbers: impl RangeBounds<u64>) {
+        self.change(|unsent| unsent.extract_if(numbers, |_, call| call.is_none()).for_each(drop));
     }
 
-    /// Sends the unsent calls for which `pick` has a connection, and wakes their callers. It visits no other call, such as those that
-    /// wait for a pool's connections.
+    /// The first unsent call or place with at least the number `from`.
+    pub(crate) fn next_unsent(&self, from: u64) -> Option<(u64, Entry<C>)> {
+        self.waiters.lock().unsent.range(from..).next().map(|(number, call)| (*number, call.clone()))
+    }
+
+    /// Takes out a call whose request has left, and wakes its caller.
+    pub(crate) fn on_sent(&self, number: u64) {
+        self.remove_unsent(number);
+        self.leave(number).into_iter().for_each(Waker::wake);
+    }
+
+    /// Sends the unsent calls of a channel with several connections, as far as `pick` has one for them.
     pub(crate) fn send(&self, pick: Pick<'_, C>) {
-        for (number, call) in self.unsent() {
+        let (mut from, end) = (0, self.numbers.load(Ordering::Relaxed));
+        // Later calls look for a connection themselves.
+        while let Some((number, Some(call))) = self.next_unsent(from).filter(|(number, _)| *number < end) {
             match call.send(pick) {
-                Sending::Unchanged => continue,
-                Sending::Pending => {}
-                Sending::Done => self.remove_unsent(number),
+                Sending::Skipped | Sending::NotBefore(_) => {}
+                Sending::Declined => self.wake(number..=number),
+                Sending::Done => self.on_sent(number),
             }
-            self.leave(number).into_iter().for_each(Waker::wake);
-        }
-    }
-
-    /// Sends them on a connection that calls cannot find yet. Returns the guard from `lock` when no call was added meanwhile.
-    ///
-    /// A call takes that lock after it was added, to look for a connection once more. So if the connection is published under the
-    /// guard, no call can overtake an earlier one of its task.
-    pub(crate) fn send_and_lock<G>(&self, pick: Pick<'_, C>, lock: impl Fn() -> G) -> G {
-        loop {
-            let added = self.added.load(Ordering::Acquire);
-            self.send(pick);
-            let guard = lock();
-            if self.added.load(Ordering::Acquire) == added {
-                return guard;
-            }
+            from = number + 1;
         }
     }
 }
@@ -180,7 +219,7 @@ mod tests {
         fn send(&self, pick: Pick<'_, ()>) -> Sending {
             let picked = pick(self.is_stream, &CallOptions::default());
             picked.inspect(|()| self.log.lock().push(format!("sent {}", self.number)));
-            picked.map_or(Sending::Unchanged, |()| Sending::Done)
+            picked.map_or(Sending::Skipped, |()| Sending::Done)
         }
     }
 
@@ -199,7 +238,7 @@ mod tests {
         }
 
         fn add(&self, number: u64, is_stream: bool) {
-            self.queue.add_unsent(number, Arc::new(Call { number, is_stream, log: self.log.clone() }));
+            self.queue.add_unsent(number, Some(Arc::new(Call { number, is_stream, log: self.log.clone() })));
         }
 
         fn events(&self) -> String {
@@ -246,15 +285,6 @@ mod tests {
         bed.queue.wake(..);
         bed.queue.send(&|_, _| Some(()));
         assert_eq!(bed.events(), "sent 1");
-        assert!(bed.queue.unsent().is_empty() && bed.queue.waiters.lock().wakers.is_empty());
-    }
-
-    #[test]
-    fn a_call_that_is_added_just_before_the_lock_is_sent_too() {
-        let bed = Bed::new(false);
-        bed.add(1, false);
-        let late = std::cell::Cell::new(Some(2));
-        bed.queue.send_and_lock(&|_, _| Some(()), || late.take().inspect(|number| bed.add(*number, false)));
-        assert_eq!(bed.events(), "sent 1, sent 2");
+        assert!(bed.queue.is_empty() && bed.queue.waiters.lock().wakers.is_empty());
     }
 }

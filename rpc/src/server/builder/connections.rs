@@ -61,7 +61,7 @@ impl ServerBuilder {
     /// share of the clients. Each connection's limit is up to 10% lower or higher, at random. It must not be 0. Default: no limit.
     ///
     /// Running calls and open streams go on over the old connection, and so do calls that the client has sent before it knew. Calls
-    /// on the new connection may overtake them. [`CallContext::stopping`](crate::CallContext::stopping) does not become ready.
+    /// on the new connection start after them. [`CallContext::stopping`](crate::CallContext::stopping) does not become ready.
     ///
     /// | client | how it is asked |
     /// |---|---|

@@ -113,10 +113,10 @@ fn after_an_offer_a_stream_waits_although_the_answer_is_behind_its_messages() {
     let mut rules = ClientRules::new(Role::Single, None, false);
     rules.on_hello();
     rules.on_offer(MAX_PATIENCE);
-    assert_eq!((rules.ask(false), rules.patience()), (None, Duration::ZERO));
+    assert_eq!((rules.ask(Traffic::default()), rules.patience()), (None, Duration::ZERO));
 
     rules.on_stream();
-    assert!(rules.ask(false).is_some());
+    assert!(rules.ask(Traffic::default()).is_some());
     assert_eq!(rules.patience(), PATIENCE);
 }
 
@@ -130,7 +130,7 @@ fn neither_side_can_make_the_other_wait_beyond_its_limit() {
     for (has_own_keepalive, patience) in [(false, PATIENCE), (true, Duration::ZERO)] {
         let mut client = ClientRules::new(Role::Tunnel, None, has_own_keepalive);
         client.on_hello();
-        client.ask(false);
+        client.ask(Traffic::default());
         client.on_answer(endless);
         assert_eq!(client.patience(), patience);
     }

@@ -5,7 +5,7 @@
 //! either card owes an acknowledgement, both send a heartbeat over RDMA. The transfer is stuck if nothing arrives in either
 //! direction, and the load cannot explain that for both.
 //!
-//! This ends no connection, because a card reports no progress within a read, and may still succeed. [`Succession`](crate::succession::Succession)
+//! This ends no connection, because a card reports no progress within a read, and may still succeed. [`ClientRules`](super::ClientRules)
 //! lets a channel leave only if that fails nothing, so a wrong guess costs a repeated call and a new connection.
 //!
 //! UCX cannot cancel what it has posted, so a client that only closed its end could see an old request run after newer ones. It therefore

@@ -5,6 +5,7 @@ use super::primitive::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, Ordering, mod
 use super::{Announce, Limits, PushError, Receiver, RingReceiver, RingSender, Sender, WakeState, bounded, ready_ring};
 use std::sync::atomic::AtomicUsize;
 
+mod departures;
 mod handover;
 mod mailbox;
 

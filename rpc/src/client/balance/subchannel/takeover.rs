@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::outage::{Trouble, Verdict};
-use ucrpc_transport::__private::{peer, route};
+use ucrpc_transport::__private::{gate::Change, peer, route};
 use ucrpc_transport::{Connection, Transport};
 
 use super::State;
@@ -18,11 +18,16 @@ use crate::alarm::until;
 use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
 
-/// The shortest time for one attempt to connect. A balancer may send several in a row to the lost host.
+/// The shortest time between two probes. A balancer may send several in a row to the lost host.
 const MIN_PERIOD: Duration = Duration::from_secs(2);
 
-/// The period is an eighth of the time that the search has taken, up to this. Each attempt waits in the backlog of a server that is only paused.
+/// After a probe that has failed or has reached the same process, the period is an eighth of the time that the search has taken, up to
+/// this.
 const MAX_PERIOD: Duration = Duration::from_secs(30);
+
+/// How long the first probe waits for an answer. The time doubles, because each closed probe stays in the backlog of a server that is
+/// only paused.
+const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ChannelInner {
     /// A call has timed out on `conn`. The first timeout of a pause starts the search for another process.
@@ -43,19 +48,27 @@ async fn search(channel: Weak<ChannelInner>, conn: Arc<Conn>, changes: u32) -> O
     // A proxy hides no loss from the other transports. On `tcp://`, no handshake names the process.
     let server = conn.sender.info().filter(|info| matches!(info.transport, Transport::Tcp)).map(route)?.server?;
     let is_other = |new: &Connection| new.info().and_then(|info| route(info).server).is_some_and(|it| it != server);
-    let is_paused = |conn: &Conn| conn.takes_calls() && conn.pause_changes.load(Ordering::Relaxed) == changes;
+    let is_needed = |conn: &Conn| conn.takes_calls() || conn.calls().gate.is_closing();
+    let is_paused = |conn: &Conn| is_needed(conn) && conn.pause_changes.load(Ordering::Relaxed) == changes;
     let (dispatcher, subchannel) = (conn.dispatcher.clone(), conn.subchannel.clone());
     // A connection that has ended keeps its descriptor for as long as somebody holds it.
     let weak = Arc::downgrade(&conn);
     drop(conn);
 
-    let began = Instant::now();
+    let (began, mut timeout) = (Instant::now(), FIRST_PROBE_TIMEOUT);
     loop {
         weak.upgrade().filter(|conn| is_paused(conn))?;
         let (config, buffers) = channel.upgrade()?.new_config(&subchannel, true);
         let connection = dispatcher.connect(&subchannel.endpoint.address, config).into_connection();
-        let due = Instant::now() + (began.elapsed() / 8).clamp(MIN_PERIOD, MAX_PERIOD);
-        until(&dispatcher, Some(due), pin!(connection.opened())).await;
+        let dialled = Instant::now();
+        let due = dialled + (began.elapsed() / 8).clamp(MIN_PERIOD, MAX_PERIOD);
+        while until(&dispatcher, Some(Instant::now() + MIN_PERIOD), pin!(connection.opened())).await.is_none() {
+            weak.upgrade().filter(|conn| is_paused(conn))?;
+            if dialled.elapsed() >= timeout {
+                timeout *= 2;
+                break;
+            }
+        }
 
         let conn = weak.upgrade().filter(|conn| is_paused(conn))?;
         if is_other(&connection) && peer(&conn.sender).cause().is_none() && give_way(&conn) {
@@ -71,13 +84,18 @@ async fn search(channel: Weak<ChannelInner>, conn: Arc<Conn>, changes: u32) -> O
 
 /// Retires `conn` if the order of calls allows that. Returns true if its subchannel now waits for the caller's dialler.
 fn give_way(conn: &Arc<Conn>) -> bool {
-    if conn.judge(&mut conn.calls(), Trouble::Superseded) != Verdict::Redial {
+    let mut calls = conn.calls();
+    if conn.judge(&mut calls, Trouble::Superseded) != Verdict::Redial {
         return false;
     }
+    calls.gate.request(Change::Redial);
+    drop(calls);
+
     let core = conn.subchannel.lock();
     let is_current = core.state.has(conn);
     if is_current {
         conn.subchannel.enter(core, State::Connecting(None));
     }
+    conn.streams.wake_task();
     is_current
 }

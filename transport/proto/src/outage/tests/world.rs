@@ -4,8 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use super::socket::{End, Message};
-use crate::outage::{ClientRules, Load, MAX_PATIENCE, Role, ServerRules, Verdict};
-use crate::succession::{StageId, Succession, Traffic, Trouble};
+use crate::outage::{ClientRules, Load, MAX_PATIENCE, Role, ServerRules, Traffic, Trouble, Verdict};
 
 const TICK: u64 = 100;
 const LAST_CALL: u64 = 35_000;
@@ -51,9 +50,6 @@ struct Conn {
     client: End,
     server: End,
     client_rules: ClientRules,
-    /// It has only this connection, because no channel moves here.
-    succession: Succession<()>,
-    stage: StageId,
     server_rules: ServerRules,
     has_stream: bool,
     takes_calls: bool,
@@ -96,7 +92,7 @@ impl Plan {
                 conn.server.transmit(&mut conn.client, now, &mut passes);
 
                 if self.abandons && random.u8(..5) == 0 && conn.waiting.pop().is_some() {
-                    conn.succession.on_abandoned(conn.stage);
+                    conn.client_rules.on_abandoned();
                 }
                 if !conn.client.is_closed && conn.run_client(now) == Verdict::GiveUp {
                     conn.client.close(!self.is_client_old);
@@ -120,10 +116,7 @@ impl Plan {
             ClientRules::new(self.role, self.outage_timeout, false)
         };
         client_rules.on_hello();
-        let mut succession = Succession::new();
         Conn {
-            stage: succession.push((), &client_rules),
-            succession,
             opened,
             client: End::new(self.has_heartbeat, now),
             server: End::new(self.has_heartbeat, now),
@@ -139,20 +132,17 @@ impl Plan {
 
 impl Conn {
     fn run_client(&mut self, now: Instant) -> Verdict {
-        let (rules, succession) = (&mut self.client_rules, &mut self.succession);
+        let rules = &mut self.client_rules;
         for message in self.client.read(now) {
             match message {
-                Message::Terms(terms) => {
-                    rules.on_answer(terms);
-                    succession.on_answer(self.stage);
-                }
+                Message::Terms(terms) => rules.on_answer(terms),
                 Message::Call(call) => self.waiting.retain(|waiting| *waiting != call),
                 Message::Ping | Message::Pong => {}
             }
         }
         let has_calls = !self.waiting.is_empty();
         let traffic = Traffic { has_calls, has_streams: self.has_stream, ..Traffic::default() };
-        if let Some(terms) = succession.ask(self.stage, traffic, |has_backlog| rules.ask(has_backlog)) {
+        if let Some(terms) = rules.ask(traffic) {
             self.client.send(Message::Terms(terms), now);
         }
 
@@ -160,7 +150,7 @@ impl Conn {
             Verdict::GiveUp
         } else {
             let trouble = self.client.proto.peer.cut_off().map(|outage| Trouble::Silent(outage.cause));
-            trouble.map_or(Verdict::Wait, |trouble| succession.judge(self.stage, trouble, traffic))
+            trouble.map_or(Verdict::Wait, |trouble| rules.judge(trouble, traffic))
         };
         self.takes_calls &= verdict == Verdict::Wait;
         verdict

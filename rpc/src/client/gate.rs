@@ -1,0 +1,136 @@
+//! Follows the [`Gate`](ucrpc_transport::__private::gate::Gate) of a connection, which keeps the order of calls while a channel with
+//! one connection changes it. `ucrpc-proto` has the rules in `gate.rs`.
+
+use std::sync::atomic::Ordering;
+
+use ucrpc_transport::__private::gate::{Change, Facts, Step};
+use ucrpc_transport::__private::outage::Traffic;
+use ucrpc_transport::__private::{card_reads, peer};
+
+use super::balance::Place;
+use super::connection::Conn;
+use super::send_queue::Lane;
+use super::table::CallTable;
+use crate::call::encode_signal;
+use crate::wire::Signal;
+
+/// The correlation id of the fence. It is the highest, so the fence waits behind all other frames of the send queue.
+pub(super) const FENCE: i64 = i64::MAX;
+
+impl Conn {
+    /// Returns true if the channel keeps the order of its calls, and does not know its server to be concurrent.
+    pub(super) fn is_ordered(&self) -> bool {
+        let has_offered = self.streams.sides.as_ref().is_some_and(|sides| sides.may_reorder_calls());
+        let lets_pass = card_reads(&self.sender).is_some_and(|reads| reads.passing().is_some());
+        self.is_only && self.streams.link.is_none() && !has_offered && !lets_pass
+    }
+
+    pub(super) fn traffic(&self, calls: &mut CallTable) -> Traffic {
+        while calls.byte_streams.last().is_some_and(|id| self.streams.get(*id).is_none()) {
+            calls.byte_streams.pop();
+        }
+        Traffic {
+            has_calls: calls.waiting() > 0,
+            has_streams: self.streams.len() > 0,
+            has_byte_streams: !calls.byte_streams.is_empty(),
+            is_ordered: self.is_ordered() && !calls.gate.has_passed(),
+        }
+    }
+
+    fn facts(&self, calls: &mut CallTable) -> Facts {
+        let Traffic { has_calls, has_byte_streams, is_ordered, .. } = self.traffic(calls);
+        let queue = &self.subchannel.queue;
+        Facts {
+            is_ordered,
+            may_arrive: has_calls || calls.outage.has_backlog(),
+            has_byte_streams,
+            has_senders: true,
+            has_waiting_call: queue.is_pooled || !queue.is_empty(),
+            has_handshake: self.sender.info().is_some_and(|info| info.framing.is_none()),
+            is_silent: peer(&self.sender).is_paused(),
+            has_outage_timeout: calls.outage.covers_calls(),
+        }
+    }
+
+    /// Notes that the stream with this id is a byte stream. Returns false if it must take the next connection instead.
+    pub(super) fn admit_byte_stream(&self, id: i64) -> bool {
+        let mut calls = self.calls();
+        if calls.gate.is_changing() {
+            let facts = self.facts(&mut calls);
+            calls.gate.use_gap(facts);
+            self.streams.wake_task();
+        }
+        if !calls.gate.is_open() {
+            return false;
+        }
+        if calls.byte_streams.len() > 2 * self.streams.len() {
+            calls.byte_streams.retain(|id| self.streams.get(*id).is_some());
+        }
+        calls.byte_streams.push(id);
+        calls.outage.on_byte_stream();
+        true
+    }
+
+    /// Sends new calls to another connection, and closes this one after its last call.
+    pub(super) fn dismiss(&self, change: Change) {
+        let mut calls = self.calls();
+        calls.gate.request(change);
+        self.retired.store(true, Ordering::Release);
+        drop(calls);
+        self.streams.wake_task();
+    }
+
+    /// Says whether a faster spare waits. Returns true once the spare may replace this connection.
+    pub(super) fn offer_spare(&self, is_open: bool) -> bool {
+        if !self.is_only {
+            return is_open;
+        }
+        self.streams.watch_ends();
+        let mut calls = self.calls();
+        if is_open {
+            calls.gate.request(Change::Faster)
+        } else {
+            calls.gate.on_spare_lost()
+        }
+        drop(calls);
+        self.review_gate();
+        !self.calls().gate.is_open()
+    }
+
+    /// Takes the next step of a change.
+    #[cold]
+    pub(super) fn review_gate(&self) {
+        let mut calls = self.calls();
+        let mut facts = self.facts(&mut calls);
+        calls.gate.use_gap(facts);
+        // Asking makes each later sender wake the reader, so it waits until the gate has closed.
+        facts.has_senders = calls.gate.is_open() || !self.departures().await_all(calls.admitted());
+        let step = calls.gate.review(facts);
+        if step == Step::SendFence {
+            calls.queue.push(Lane::Main, FENCE, encode_signal(Signal::None, FENCE));
+        }
+        drop(calls);
+
+        if step != Step::Wait {
+            self.streams.wake_task();
+            self.subchannel.on_gate_step(self, step);
+        }
+    }
+
+    #[cold]
+    pub(super) fn on_fence_answered(&self) {
+        self.calls().gate.on_fence_answered();
+        self.streams.wake_task();
+    }
+
+    /// Keeps a place at the head of the channel's queue for the attempt with this id, which has not run, and nor will any later one.
+    /// Call this in the order of the requests, and before the attempt leaves the table.
+    #[cold]
+    pub(super) fn keep_place(&self, calls: &mut CallTable, id: i64) {
+        let is_new = calls.contains(id) && !calls.places.contains_key(&id);
+        if self.keeps_places && calls.gate.is_closing() && is_new && self.is_ordered() {
+            let numbers = calls.place_numbers.get_or_insert_with(|| self.subchannel.queue.numbers_ahead());
+            calls.places.extend(numbers.next().map(|number| (id, Place::new(&self.subchannel, number))));
+        }
+    }
+}
