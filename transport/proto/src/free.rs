@@ -9,22 +9,41 @@ use self::pairs::Pairs;
 /// Ranges of which no two touch. Each change takes logarithmic time.
 #[derive(Debug, Default)]
 pub struct FreeRanges {
-    /// Start and length of each range, and the same the other way round.
+    /// Start and length of each range.
     by_start: Pairs,
+    /// Aligned length and start of each range.
     by_length: Pairs,
     bytes: usize,
+    /// One less than the alignment.
+    mask: usize,
 }
 
 impl FreeRanges {
+    /// No ranges, for buffers that begin at a multiple of `alignment`, which is a power of two. The default alignment is 1.
+    pub fn aligned(alignment: usize) -> Self {
+        Self { mask: alignment - 1, ..Self::default() }
+    }
+
+    /// The bytes from `start` to the next aligned place.
+    #[inline]
+    fn padding(&self, start: usize) -> usize {
+        start.wrapping_neg() & self.mask
+    }
+
+    /// The length of the longest aligned buffer in `range`.
+    pub fn aligned_len(&self, range: &Range<usize>) -> usize {
+        range.len().saturating_sub(self.padding(range.start))
+    }
+
     /// The sum of all lengths.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// The ranges of at least `len` bytes, shortest first.
+    /// The ranges that have room for an aligned buffer of `len` bytes, shortest first.
     #[inline]
     pub fn at_least(&self, len: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
-        self.by_length.range(len..usize::MAX).map(|(len, start)| start..start + len)
+        self.by_length.range(len..usize::MAX).map(|(len, start)| start..start + self.padding(start) + len)
     }
 
     /// The ranges that begin within `bounds`.
@@ -64,14 +83,14 @@ impl FreeRanges {
     fn insert(&mut self, range: Range<usize>) {
         if !range.is_empty() {
             self.by_start.insert((range.start, range.len()));
-            self.by_length.insert((range.len(), range.start));
+            self.by_length.insert((self.aligned_len(&range), range.start));
             self.bytes += range.len();
         }
     }
 
     fn remove(&mut self, range: &Range<usize>) {
         self.by_start.remove((range.start, range.len()));
-        self.by_length.remove((range.len(), range.start));
+        self.by_length.remove((self.aligned_len(range), range.start));
         self.bytes -= range.len();
     }
 }

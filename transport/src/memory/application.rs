@@ -87,7 +87,6 @@ impl AsMut<[u8]> for Anonymous {
     }
 }
 
-#[derive(Default)]
 struct State {
     /// Offsets in the region.
     free: FreeRanges,
@@ -115,7 +114,7 @@ impl MemoryRegion {
     /// `owner` is dropped when the region and all of its buffers are gone.
     pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
         let (owner, memory) = Owner::new(owner);
-        let mut state = State::default();
+        let mut state = State { free: FreeRanges::aligned(super::PAGE), waiters: Waiters::default() };
         state.free.give(0..memory.len());
         // SAFETY: `Inner` drops this value before the owner.
         let adopted = unsafe { Adopted::new(memory) };

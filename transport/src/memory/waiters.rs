@@ -28,7 +28,7 @@ impl Want {
             Self::Range(ref range) => (range.clone(), range.len()),
             Self::Length(0) => (0..0, 0),
             Self::Length(len) => {
-                let found = free.at_least(len).find(|range| len <= aligned_len(range))?;
+                let found = free.at_least(len).next()?;
                 let start = found.start.next_multiple_of(PAGE);
                 // The rest of the last page goes with the buffer. No other one could begin there.
                 (start..(start + len).next_multiple_of(PAGE).min(found.end), len)
@@ -36,11 +36,6 @@ impl Want {
         };
         (len == 0 || free.take(&range)).then_some(Cut { range, len })
     }
-}
-
-/// The length of the longest buffer in `range` that begins on a page.
-fn aligned_len(range: &Range<usize>) -> usize {
-    range.end.saturating_sub(range.start.next_multiple_of(PAGE))
 }
 
 /// Numbers the requests in the order of their arrival.
@@ -93,7 +88,8 @@ impl<T> Waiters<T> {
 
         let mut ranges = self.ranges_within(grown).into_iter().peekable();
         loop {
-            let by_length = self.lengths.oldest_within(free.within(grown.clone()));
+            let by_length =
+                self.lengths.oldest_within(free.within(grown.clone()).map(|range| free.aligned_len(&range)));
             let by_range = ranges.next_if(|arrival| by_length.is_none_or(|other| *arrival < other));
             let Some(arrival) = by_range.or(by_length) else { return served };
             // A length always fits. A part of a range may have gone to an older request.
@@ -171,10 +167,10 @@ impl Lengths {
         }
     }
 
-    /// The oldest request that fits into one of the `free` ranges.
-    fn oldest_within(&self, free: impl Iterator<Item = Range<usize>>) -> Option<Arrival> {
+    /// The oldest request that fits into one of these `rooms`.
+    fn oldest_within(&self, rooms: impl Iterator<Item = usize>) -> Option<Arrival> {
         let shortest = *self.shortest.get(1)?;
-        let room = free.map(|range| aligned_len(&range)).max().filter(|room| shortest <= *room)?;
+        let room = rooms.max().filter(|room| shortest <= *room)?;
         let mut node = 1;
         while node < self.leaves() {
             node = if self.shortest[2 * node] <= room { 2 * node } else { 2 * node + 1 };
@@ -208,13 +204,23 @@ mod tests {
         ]
     }
 
+    #[test]
+    fn gaps_that_fit_only_before_alignment_are_no_candidates() {
+        let mut free = FreeRanges::aligned(PAGE);
+        (0..100).for_each(|gap| _ = free.give(2 * gap * PAGE + 2000..2 * (gap + 1) * PAGE));
+        let large = 300 * PAGE + 1..303 * PAGE;
+        free.give(large.clone());
+        assert_eq!(Vec::from_iter(free.at_least(PAGE + 1)), [large]);
+        assert_eq!(Want::Length(PAGE + 1).cut(&mut free).map(|cut| cut.range), Some(301 * PAGE..303 * PAGE));
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(8), ..ProptestConfig::default() })]
 
         #[test]
         #[cfg_attr(miri, ignore = "needs more time than Miri has")]
         fn the_same_requests_are_served_as_by_a_walk_over_all(steps in vec(step(), 0..200)) {
-            let [mut free, mut model] = [(); 2].map(|()| FreeRanges::default());
+            let [mut free, mut model] = [(); 2].map(|()| FreeRanges::aligned(PAGE));
             prop_assert_eq!(free.give(0..SIZE), model.give(0..SIZE));
             let (mut waiters, mut queue, mut lent) = (Waiters::default(), Vec::new(), Vec::new());
             for (number, step) in steps.into_iter().enumerate() {
