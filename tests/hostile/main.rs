@@ -6,6 +6,7 @@ mod bed;
 mod bombs;
 mod deadlines;
 mod fork;
+mod metadata;
 mod panics;
 mod sides;
 mod stopping;

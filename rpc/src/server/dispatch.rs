@@ -236,7 +236,7 @@ impl Admitted<'_> {
         let (preparation, full) = match self.taken.take_if(|_| !is_packed) {
             Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
             None => {
-                let (waiting, full) = Waiting::new(server.shared().clone(), message, context.attachment_len());
+                let (waiting, full) = Waiting::new(server.shared().clone(), message, context.held_len());
                 let preparing = waiting.prepare(method.called, method.layout, how, unpack::explanation(&context));
                 (Preparation::UnderWay(Box::pin(preparing)), full)
             }

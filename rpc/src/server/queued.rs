@@ -24,7 +24,8 @@ pub(super) type Preparing = Pin<Box<dyn Future<Output = Result<Prepared, Status>
 pub(super) struct Waiting {
     server: Arc<ServerInner>,
     message: Bytes,
-    attachment_len: usize,
+    /// The bytes of its attachment, metadata and ids.
+    held_len: usize,
     /// What the server counts for it.
     bytes: usize,
     /// Dropped when the wait is over.
@@ -39,14 +40,14 @@ pub(super) struct QueueFull {
 }
 
 impl Waiting {
-    pub(super) fn new(server: Arc<ServerInner>, message: Bytes, attachment_len: usize) -> (Self, Option<QueueFull>) {
-        let bytes = message.len() + attachment_len;
+    pub(super) fn new(server: Arc<ServerInner>, message: Bytes, held_len: usize) -> (Self, Option<QueueFull>) {
+        let bytes = message.len() + held_len;
         let channel = server.admission.enqueue(bytes).map(|exceeded| {
             let (tell, over) = oneshot::channel();
             (tell, QueueFull { exceeded, over })
         });
         let (tell, full) = channel.unzip();
-        (Self { server, message, attachment_len, bytes, _over: tell }, full)
+        (Self { server, message, held_len, bytes, _over: tell }, full)
     }
 
     /// Decompresses the message if it is compressed `how`, and waits for a place.
@@ -66,7 +67,7 @@ impl Waiting {
                 unpacked.map(|(message, permit)| (message, Some(permit))).map_err(|status| server.refusal(status))?
             }
         };
-        let bytes = weigh_queued(server, layout, &message).await? + self.attachment_len;
+        let bytes = weigh_queued(server, layout, &message).await? + self.held_len;
         let place = server.admission.wait(called.service.name, called.method, bytes).await;
         let taken = place.map_err(|exceeded| server.refused(server.admission.refusal(exceeded)))?;
         Ok((taken, message))
