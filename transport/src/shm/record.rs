@@ -77,9 +77,13 @@ pub(super) fn label(kind: u8, header: usize, head: usize) -> u32 {
 }
 
 /// The body, if it lies in a buffer that the peer may read. A head as large as a message has to be copied anyway.
-pub(super) fn constant_body(frame: &Frame) -> Option<(Arc<Constant>, usize)> {
+///
+/// The peer can read the whole buffer, so one that is not `trusted` gets a buffer only if the body is all of it.
+pub(super) fn constant_body(frame: &Frame, trusted: bool) -> Option<(Arc<Constant>, usize)> {
     match &frame.body {
-        Body::Bytes(bytes) if frame.head.len() <= INLINE => Constant::find(bytes),
+        Body::Bytes(bytes) if frame.head.len() <= INLINE => {
+            Constant::find(bytes).filter(|(constant, at)| trusted || (*at == 0 && bytes.len() == constant.used_len()))
+        }
         _ => None,
     }
 }

@@ -94,7 +94,7 @@ impl Writer {
             return Ok(Push::Full);
         }
         if buffer > 0 {
-            return match constant_body(frame).filter(|_| self.filling.is_none()) {
+            return match constant_body(frame, self.sides.trusted).filter(|_| self.filling.is_none()) {
                 Some((constant, at)) => self.push_constant(header, frame, record, (&constant, at), most),
                 None => self.push_copied(header, frame, record, buffer, most),
             };
@@ -230,7 +230,7 @@ impl Writer {
         let (record, buffer) = needs(MAX_HEADER, frame);
         let has_room = self.ring.has_room_after_fence(record)?;
         let has_buffer = || {
-            let constant = constant_body(frame);
+            let constant = constant_body(frame, self.sides.trusted);
             let pool = self.pool.lock();
             constant.is_some_and(|(constant, _)| pool.place(&constant).is_some()) || pool.has(buffer, self.growth())
         };

@@ -34,7 +34,7 @@ fn constant_bytes_are_read_in_place_by_every_peer() {
         let mut received = Vec::new();
         // Together they are many times as large as what the connection may copy.
         for number in 0..500 {
-            let part = bytes.slice(number * 1000..);
+            let part = bytes.slice(if trusted { number * 1000 } else { 0 }..);
             received.push((send(&mut one, &mut other, &part), part));
         }
         assert!(received.iter().all(|(received, sent)| received == sent));
@@ -52,6 +52,16 @@ fn constant_bytes_are_read_in_place_by_every_peer() {
         one.writer.trim();
         other.reader.listen().expect("an honest peer");
         assert_eq!((one.writer.insides().1.counts().0, other.reader.loans().counts().0), (0, 0));
+    }
+}
+
+#[test]
+fn another_user_gets_a_copy_of_a_part() {
+    let [mut one, mut other] = pair_with(false);
+    let bytes = constant(200_001);
+    for part in [bytes.slice(1..), bytes.slice(..200_000)] {
+        assert_eq!(send(&mut one, &mut other, &part), part);
+        assert!(one.writer.insides().1.counts().2 > 0, "the peer can read the whole buffer");
     }
 }
 
