@@ -14,6 +14,7 @@ pub(crate) mod ending;
 mod gate;
 mod inner;
 pub(crate) mod interceptor;
+mod landing;
 mod mailbox;
 pub(crate) mod open_stream;
 mod outage;

@@ -13,6 +13,7 @@ mod calls;
 mod case;
 mod concurrent;
 mod conversations;
+mod defaults;
 mod handlers;
 mod memory;
 mod moving;
@@ -39,6 +40,7 @@ const CASES: &[&[Case]] = &[
     calls::CASES,
     concurrent::CASES,
     conversations::CASES,
+    defaults::CASES,
     handlers::CASES,
     memory::CASES,
     moving::CASES,

@@ -323,12 +323,12 @@ fn attachments_arrive_in_the_callers_own_memory(bed: &Bed) {
     let call = client.echo(EchoRequest::default()).attachment(bytes_of(1, 1 << 20));
     let response = call.receive_into(aligned).blocking().unwrap();
     assert!(response.attachment() == &bytes_of(1, 1 << 20) && response.attachment().as_ptr() == address);
-    // A buffer that is too short, or not needed, has no effect.
+    // A buffer that is too short fails the call. One that is not needed has no effect.
     let small = |call: ucrpc::raw::client::Call<Channel, _, _>| {
         call.receive_into(RecvBuf::Bytes(BytesMut::zeroed(100))).blocking()
     };
-    let long = small(client.echo(EchoRequest::default()).attachment(bytes_of(2, 50_000))).unwrap();
-    assert!(long.attachment() == &bytes_of(2, 50_000));
+    let long = small(client.echo(EchoRequest::default()).attachment(bytes_of(2, 50_000))).unwrap_err();
+    assert!(long.code() == Code::EMSGSIZE && !long.did_not_run(), "{long}");
     assert!(small(client.echo(request(bytes_of(3, 200_000)))).unwrap().attachment().is_empty());
     let failed = small(client.echo(EchoRequest { fail_with: 4242, ..EchoRequest::default() }));
     assert_eq!(failed.unwrap_err().code(), Code::from_wire(4242));

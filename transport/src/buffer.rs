@@ -3,7 +3,7 @@
 use std::{
     future::Future,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
 };
 
@@ -30,6 +30,8 @@ pub enum RecvBuf {
     Region(RegionBuf),
     /// Memory of any other owner: see [`RecvBuf::from_owner`].
     Foreign(ForeignBuf),
+    #[doc(hidden)]
+    Borrowed(BorrowedBuf),
 }
 
 impl RecvBuf {
@@ -65,6 +67,7 @@ impl RecvBuf {
             Self::Bytes(buf) => buf,
             Self::Region(buf) => buf,
             Self::Foreign(buf) => buf,
+            Self::Borrowed(buf) => buf.get(),
         }
     }
 
@@ -77,6 +80,7 @@ impl RecvBuf {
             Self::Bytes(buf) => buf,
             Self::Region(buf) => buf,
             Self::Foreign(buf) => buf,
+            Self::Borrowed(buf) => buf.get_mut(),
         }
     }
 
@@ -88,6 +92,15 @@ impl RecvBuf {
             Self::Bytes(buf) => buf.truncate(len),
             Self::Region(buf) => buf.truncate(len),
             Self::Foreign(buf) => buf.truncate(len),
+            Self::Borrowed(buf) => buf.truncate(len),
+        }
+    }
+
+    /// Returns true if the buffer is a range of a region.
+    pub(crate) fn is_region(&self) -> bool {
+        match self {
+            Self::Borrowed(buf) => buf.is_region(),
+            other => matches!(other, Self::Region(_)),
         }
     }
 
@@ -116,6 +129,7 @@ impl RecvBuf {
             Self::Bytes(buf) => buf.freeze(),
             Self::Region(buf) => buf.freeze(),
             Self::Foreign(buf) => Bytes::from_owner(buf),
+            Self::Borrowed(buf) => buf.freeze(),
         }
     }
 }
@@ -162,6 +176,70 @@ impl From<BytesMut> for RecvBuf {
 impl From<Vec<u8>> for RecvBuf {
     fn from(buf: Vec<u8>) -> Self {
         Self::Bytes(Bytes::from(buf).into())
+    }
+}
+
+type Home = Mutex<Option<RecvBuf>>;
+
+/// A buffer that returns to its [`Lender`] at its full length if the transfer into it breaks off, or if nothing uses it.
+#[derive(Debug)]
+pub struct BorrowedBuf {
+    /// Only freezing and dropping take it.
+    buf: Option<Box<RecvBuf>>,
+    len: usize,
+    home: Weak<Home>,
+}
+
+/// Gets the buffer back that it has lent.
+#[derive(Debug)]
+pub struct Lender(Arc<Home>);
+
+impl Lender {
+    /// Wraps `buf` for a transfer.
+    pub fn lend(buf: RecvBuf) -> (Self, RecvBuf) {
+        let home = Arc::default();
+        let borrowed = BorrowedBuf { len: buf.len(), buf: Some(Box::new(buf)), home: Arc::downgrade(&home) };
+        (Self(home), RecvBuf::Borrowed(borrowed))
+    }
+
+    /// The buffer, if its borrower has dropped it.
+    pub fn take_back(&self) -> Option<RecvBuf> {
+        self.0.lock().take()
+    }
+}
+
+impl BorrowedBuf {
+    fn get(&self) -> &[u8] {
+        self.buf.as_ref().map_or_default(|buf| &buf.as_slice()[..self.len])
+    }
+
+    fn get_mut(&mut self) -> &mut [u8] {
+        self.buf.as_mut().map_or_default(|buf| &mut buf.as_mut_slice()[..self.len])
+    }
+
+    fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
+    }
+
+    fn is_region(&self) -> bool {
+        self.buf.as_deref().is_some_and(RecvBuf::is_region)
+    }
+
+    fn freeze(mut self) -> Bytes {
+        self.buf.take().map_or_default(|mut buf| {
+            buf.truncate(self.len);
+            buf.freeze()
+        })
+    }
+}
+
+impl Drop for BorrowedBuf {
+    fn drop(&mut self) {
+        if let Some(buf) = self.buf.take()
+            && let Some(home) = self.home.upgrade()
+        {
+            *home.lock() = Some(*buf);
+        }
     }
 }
 

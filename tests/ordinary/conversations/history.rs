@@ -144,9 +144,9 @@ impl History {
         let require = |holds: bool, rule: &str| assert!(holds, "guarantee {rule}: call {number}, {call:?}");
         let runs = call.runs.len();
         require(!call.has_wrong_bytes, "1, a call has arrived with wrong bytes");
-        if let Some(stats) = call.success() {
+        if call.success().is_some() {
             require(runs > 0 && call.way.failure.is_none(), "1, a call has succeeded without its handler");
-            require(!call.is_misplaced || stats.attempts > 1, "1, a call has succeeded, and its buffer is stale");
+            require(!call.is_misplaced, "1, a call has succeeded, and its buffer is stale");
         }
 
         let hedges = usize::from(settings.hedge.is_some() && call.repeatable == Some(true));
@@ -165,8 +165,15 @@ impl History {
         let is_late = call.way.timeout.is_some() && [Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code());
         let is_refused = self.has_stopped && runs == 0 && is_refusal(status, self.had_no_client);
         let may_be_lost = call.harm >= Harm::Interrupted;
+        let is_kept = runs > 1 && status.message().contains("has kept the buffer");
         require(
-            is_answer || is_limited || is_dropped || is_late || is_refused || (may_be_lost && is_lost(status)),
+            is_answer
+                || is_kept
+                || is_limited
+                || is_dropped
+                || is_late
+                || is_refused
+                || (may_be_lost && is_lost(status)),
             "4 or 5, nothing has caused an error",
         );
     }

@@ -43,7 +43,7 @@ impl Worker {
         waker: impl FnOnce() -> W,
     ) -> Option<FetchWait> {
         // A region is nearly always registered, and a look at it would cost each block a lock.
-        if matches!(buf, RecvBuf::Pool(_) | RecvBuf::Region(_)) || !(1..=COPIED_UP_TO).contains(&len) {
+        if matches!(buf, RecvBuf::Pool(_)) || buf.is_region() || !(1..=COPIED_UP_TO).contains(&len) {
             return None;
         }
         if self.context().registry()?.in_adopted_region(buf.get(..len)?).is_some() {
