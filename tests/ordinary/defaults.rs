@@ -1,5 +1,6 @@
 //! The obvious program is right without an option: nothing is lost at its exit, and no success is stale.
 
+use futures_util::TryStreamExt;
 use testkit::echo::{Service, Way};
 use testkit::relay::Relay;
 use tokio::sync::mpsc;
@@ -14,6 +15,8 @@ use crate::serving::{LONG, serve};
 
 pub const CASES: &[Case] = cases![
     a_retry_fills_the_range_that_a_broken_response_has_torn: &[TCP],
+    a_closed_stream_arrives_although_its_sender_exits: EVERYWHERE,
+    sends_and_exits: &[],
 ];
 
 async fn a_retry_fills_the_range_that_a_broken_response_has_torn(over: &'static Over) {
@@ -28,4 +31,48 @@ async fn a_retry_fills_the_range_that_a_broken_response_has_torn(over: &'static 
     assert_eq!((response.stats().attempts, region.offset_of(response.attachment())), (2, Some(0)));
     drop(response);
     assert!(region.take(0..BLOCK).await.unwrap().iter().all(|byte| *byte == 7));
+}
+
+/// Short messages, and then some that are large enough for side connections.
+fn lengths(large: usize) -> impl Iterator<Item = usize> {
+    std::iter::repeat_n(1000, 1000).chain(std::iter::repeat_n(1 << 20, large))
+}
+
+/// Reports the lengths of a stream's messages, and how it has ended.
+struct Reads(mpsc::UnboundedSender<Result<Vec<usize>, Status>>);
+
+impl Echo for Reads {
+    async fn echo(&self, cx: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+        let (stream, report) = (StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?, self.0.clone());
+        tokio::spawn(async move { report.send(stream.map_ok(|message| message.len()).try_collect().await) });
+        Ok(EchoResponse::default())
+    }
+}
+
+async fn a_closed_stream_arrives_although_its_sender_exits(over: &'static Over) {
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let server = serve(over, Server::builder(), Reads(report));
+    // The short messages fit into the kernel's buffer, which a reset of the socket drops.
+    let only_short = std::iter::repeat_n(("return", 0), if over.name == TCP.name { 20 } else { 1 });
+    for (end, large) in [("return", 32), ("exit", 32)].into_iter().chain(only_short) {
+        let mut sender = Peer::start(over.name, "sends_and_exits");
+        sender.write_line(&format!("{end} {large} {}", server.address()));
+        assert!(reports.recv().await.unwrap().unwrap().into_iter().eq(lengths(large)));
+        assert!(tokio::task::spawn_blocking(move || sender.wait()).await.unwrap().success());
+    }
+}
+
+async fn sends_and_exits(_: &'static Over) {
+    let order = parent_line().unwrap();
+    let [end, large, address] = Vec::from_iter(order.split(' ')).try_into().unwrap();
+    let client = EchoClient::new(Channel::builder(address).timeout(LONG).connect_lazy().unwrap());
+    let (_, mut stream) = client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await.unwrap();
+    let bytes = Bytes::from(vec![7; 1 << 20]);
+    for len in lengths(large.parse().unwrap()) {
+        stream.send(bytes.slice(..len)).await.unwrap();
+    }
+    stream.close();
+    if end == "exit" {
+        std::process::exit(0);
+    }
 }

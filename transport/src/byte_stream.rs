@@ -65,7 +65,7 @@ impl Connection {
     pub fn into_bytes(self) -> (ByteReader, ByteWriter) {
         let (sender, receiver) = self.split();
         sender.shared().pieces.get_or_init(Pieces::default);
-        sender.shared().dispatcher.farewell.make_due();
+        crate::__private::close_at_exit(&sender, || true);
         let reader = ByteReader { receiver, chunk: Bytes::new(), ended: false };
         (reader, ByteWriter { sender, grows: false, ended: false, linger: None })
     }

@@ -135,9 +135,10 @@ impl StreamWriter {
         &self.owner.0
     }
 
-    /// Closes the stream in both directions. Messages sent before still arrive.
+    /// Closes the stream in both directions. Messages sent before still arrive, even if the program exits now: its exit waits for them,
+    /// unless the peer takes nothing for 10 s.
     pub fn close(self) {
-        self.owner.0.close();
+        self.owner.0.close_and_linger();
     }
 
     /// Sends what waits. Ready when the transport has all of it, or could have it if there were not `more` to come.
@@ -176,7 +177,7 @@ impl Sink<Bytes> for StreamWriter {
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         ready!(self.poll_write(false, cx))?;
-        self.owner.0.close();
+        self.owner.0.close_and_linger();
         Poll::Ready(Ok(()))
     }
 }
@@ -270,7 +271,8 @@ impl ByteStream {
         (self.reader, self.writer)
     }
 
-    /// Closes the stream in both directions. Messages sent before still arrive.
+    /// Closes the stream in both directions. Messages sent before still arrive, even if the program exits now: its exit waits for them,
+    /// unless the peer takes nothing for 10 s.
     pub fn close(self) {
         self.writer.close();
     }

@@ -1,5 +1,6 @@
 //! What a dispatcher does last. A program may end as soon as it has written to a byte stream, as it may with TCP, where the
-//! kernel sends the rest. So a dispatcher that stops first sends what its byte streams have accepted.
+//! kernel sends the rest. So a dispatcher that stops first sends what its byte streams have accepted. That includes
+//! the connections on which the RPC layer has closed a `ByteStream`.
 //!
 //! When the process exits, all dispatchers do the same, and then **keep still**: UCX's own cleanup runs next, and it aborts
 //! the process if a worker is used meanwhile.
@@ -11,6 +12,7 @@ use std::{
 
 use crate::{
     driver::{core::Core, current::on_own_thread},
+    link::core::ConnCore,
     lock::Mutex,
     memory::fork,
     queue::at_exit,
@@ -45,12 +47,16 @@ fn end_process() {
         ALL.lock().iter().filter_map(Weak::upgrade).collect()
     };
     all.retain(|dispatcher| dispatcher.farewell.is_due() && !dispatcher.is_left_behind());
-    all.iter().for_each(|dispatcher| dispatcher.command(Command::Exit));
     set_current(0);
-    for dispatcher in &all {
-        // Nobody else runs the dispatchers of this thread.
-        if on_own_thread(dispatcher.id, (), |core, ()| core.send_rest()).is_err() {
-            dispatcher.farewell.wait(DEAF);
+    // The others may run the side connections that carry the last messages of a stream.
+    let (with_streams, others): (Vec<_>, _) = all.into_iter().partition(|dispatcher| dispatcher.farewell.has_streams());
+    for group in [with_streams, others] {
+        group.iter().for_each(|dispatcher| dispatcher.command(Command::Exit));
+        for dispatcher in &group {
+            // Nobody else runs the dispatchers of this thread.
+            if on_own_thread(dispatcher.id, (), |core, ()| core.send_rest()).is_err() {
+                dispatcher.farewell.wait(DEAF);
+            }
         }
     }
 }
@@ -70,11 +76,9 @@ impl Core {
         let shared = self.io.shared.clone();
         shared.farewell.reach(Stage::Sending);
         guard(&shared.counters, "the end of the byte streams", || {
-            for conn in self.conns.values().filter(|conn| conn.core.shared.pieces.get().is_some()) {
-                conn.core.shared.want_close(Phase::Closing);
-            }
             let (mut before, mut since) = (None, Instant::now());
             while let Some(left) = self.left_to_send() {
+                self.close_flushed();
                 if before != Some(left) {
                     (before, since) = (Some(left), Instant::now());
                 } else if since.elapsed() >= PATIENCE {
@@ -93,10 +97,21 @@ impl Core {
         shared.farewell.reach(Stage::Running);
     }
 
+    fn close_flushed(&self) {
+        for shared in self.conns.values().map(|conn| &conn.core.shared) {
+            if shared.closes_at_exit.get().is_some_and(|is_flushed| is_flushed()) {
+                shared.want_close(Phase::Closing);
+            }
+        }
+    }
+
     /// How many byte streams are not closed yet, and how many bytes they have sent.
     fn left_to_send(&self) -> Option<(usize, u64)> {
-        let left = self.conns.values().filter(|conn| conn.core.proto.leaves_at().is_none());
-        let left = left.map(|conn| &conn.core.shared).filter(|shared| shared.pieces.get().is_some());
+        // The peer of a `ByteStream` sends feedback while it reads. After the exit, the kernel would answer that with a reset, and
+        // drop what it has not sent. So such a connection counts until the peer has closed it.
+        let is_left = |core: &ConnCore| core.proto.leaves_at().is_none() || core.shared.pieces.get().is_none();
+        let left = self.conns.values().filter(|conn| is_left(&conn.core));
+        let left = left.map(|conn| &conn.core.shared).filter(|shared| shared.closes_at_exit.get().is_some());
         left.map(|shared| (1, shared.counters.bytes_sent.get())).reduce(|a, b| (a.0 + b.0, a.1 + b.1))
     }
 }

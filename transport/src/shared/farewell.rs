@@ -20,18 +20,33 @@ pub(crate) enum Stage {
 
 pub(crate) struct Farewell {
     due: AtomicBool,
+    has_streams: AtomicBool,
     stage: Mutex<Stage>,
     changed: Condvar,
 }
 
 impl Farewell {
     pub(crate) const fn new() -> Self {
-        Self { due: AtomicBool::new(false), stage: Mutex::new(Stage::Running), changed: Condvar::new() }
+        Self {
+            due: AtomicBool::new(false),
+            has_streams: AtomicBool::new(false),
+            stage: Mutex::new(Stage::Running),
+            changed: Condvar::new(),
+        }
     }
 
     /// The dispatcher uses UCX or byte streams, so the process must not end without it.
     pub(crate) fn make_due(&self) {
         self.due.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn note_streams(&self) {
+        self.has_streams.store(true, Ordering::Relaxed);
+        self.make_due();
+    }
+
+    pub(crate) fn has_streams(&self) -> bool {
+        self.has_streams.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_due(&self) -> bool {
