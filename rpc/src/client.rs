@@ -29,7 +29,7 @@ pub(crate) mod stream_caller;
 pub(crate) mod streaming_call;
 mod table;
 
-pub use self::balance::{CombinedCall, Group, Parallel, Part, ServerHealth, ServerState};
+pub use self::balance::{CombinedCall, Group, MergedCall, Parallel, Part, ServerHealth, ServerState};
 pub use self::builder::ChannelBuilder;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
 pub use self::channel::{Channel, ConnectionType};

@@ -197,7 +197,8 @@ fn comes_to(channel: &Channel, names: &str) -> Duration {
     let start = Instant::now();
     eventually(&format!("the servers are {names}"), || {
         call(channel).blocking().unwrap();
-        let mut found = call(&channel.all()).blocking().map_or(Vec::new(), |all| all.attachment().to_vec());
+        let mut found =
+            call(&channel.all().keep_last_values()).blocking().map_or(Vec::new(), |all| all.attachment().to_vec());
         found.sort_unstable();
         found == names.as_bytes()
     });

@@ -116,7 +116,7 @@ fn a_partition_that_leaves_the_list_is_a_part_that_fails(bed: &Bed) {
     let [a, b] = replicas(bed);
     let channel = lazy(bed, Channel::cluster(format!("list://{a} 0/3,{b} 2/3")));
     assert_eq!(call(&channel.partitions()).blocking().unwrap_err().code(), Code::ENODATA);
-    assert_eq!(who(call(&channel.partitions().fail_limit(2))), "ab");
+    assert_eq!(who(call(&channel.partitions().keep_last_values().fail_limit(2))), "ab");
     let each = channel.block_on(call(&channel.partitions().fail_limit(2)).each()).unwrap();
     let codes: Vec<_> = each.iter().map(|(_, result)| result.as_ref().err().map(Status::code)).collect();
     assert_eq!(codes, [None, Some(Code::ENODATA), None]);

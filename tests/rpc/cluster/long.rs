@@ -72,7 +72,7 @@ fn a_long_list_reaches_every_server_and_leaves_descriptors(bed: &Bed) {
     let calls = || {
         let channel = lazy(bed, Channel::cluster(&name));
         (0..100).for_each(|_| assert_eq!(who(call(&channel)), "a"));
-        assert_eq!(who(call(&channel.all()).timeout(100 * SECOND)).len(), count);
+        assert_eq!(who(call(&channel.all().keep_last_values()).timeout(100 * SECOND)).len(), count);
         assert_eq!(called(&channel), count);
         eventually("idle connections close", || channel.transports().len() <= 256);
         drop(channel);
@@ -98,7 +98,7 @@ fn partitions_of_a_long_list_open_on_demand_and_others_get_their_turn(bed: &Bed)
     let tagged = hosts(&server.address, 400).zip(0..).map(|(host, n)| format!("{host} {}/200", n % 200));
     let name = list(bed, tagged);
     let channel = lazy(bed, Channel::cluster(&name));
-    assert_eq!(who(call(&channel.partitions())).len(), 200);
+    assert_eq!(who(call(&channel.partitions().keep_last_values())).len(), 200);
     drop(channel);
     eventually("the first channel is gone", || bed.client.stats().connections == 0);
     let channel = lazy(bed, Channel::cluster(&name).balance(Balance::Turns));

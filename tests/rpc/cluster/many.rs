@@ -17,10 +17,12 @@ fn all_servers_answer_in_order_and_failures_have_a_limit(bed: &Bed) {
     let [a, b, c] = replicas(bed);
     let channel = lazy(bed, Channel::builder(a.to_string()).address(b.to_string()).address(c.to_string()));
     a.mood.millis.store(20, SeqCst);
-    let merged = call(&channel.all()).blocking().unwrap();
+    let merged = call(&channel.all().keep_last_values()).blocking().unwrap();
     assert_eq!((&merged.attachment()[..], &merged.payload[..], merged.stats().attempts), (&b"abc"[..], &b"c"[..], 3));
+    let status = call(&channel.all()).blocking().unwrap_err();
+    assert!(status.code() == Code::ERESPONSE && status.message().contains("use `each()`"), "{status}");
     b.mood.fails_with.store(Code::ENOENT.to_wire(), SeqCst);
-    assert_eq!(who(call(&channel.all().fail_limit(2))), "ac");
+    assert_eq!(who(call(&channel.all().keep_last_values().fail_limit(2))), "ac");
     let each = channel.block_on(call(&channel.all()).each()).unwrap();
     let codes: Vec<_> = each.iter().map(|(_, result)| result.as_ref().err().map(Status::code)).collect();
     assert_eq!((codes, each[1].0.server()), (vec![None, Some(Code::ENOENT), None], Some(&b.entry(""))));
@@ -49,7 +51,8 @@ fn each_part_gets_the_whole_request(bed: &Bed) {
 fn one_server_of_each_partition_answers(bed: &Bed) {
     let ([a, b, c, d], (list, resolver)) = (replicas(bed), feed());
     let channel = lazy(bed, Channel::with_resolver(resolver).balance(Balance::Turns));
-    let answers = || tally((0..40).map(|_| who(call(&channel.partitions())))).into_keys().collect::<Vec<_>>();
+    let answers =
+        || tally((0..40).map(|_| who(call(&channel.partitions().keep_last_values())))).into_keys().collect::<Vec<_>>();
     list.send(Ok(vec![a.entry("0/2"), d.entry("0/4000000000")]));
     assert_eq!(call(&channel.partitions()).blocking().unwrap_err().code(), Code::ENODATA);
     assert_eq!(call(&channel).partition(1, 2).blocking().unwrap_err().code(), Code::ENODATA);

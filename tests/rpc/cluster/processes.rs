@@ -115,7 +115,7 @@ fn the_server_on_this_host_is_near_unless_the_program_names_another(bed: &Bed) {
     let warm = |builder| {
         let channel = open(bed, builder);
         eventually("memory is shared", || channel.transports().contains(&"shared memory"));
-        (0..12).for_each(|_| drop(who(call(&channel.all()))));
+        (0..12).for_each(|_| drop(who(call(&channel.all().keep_last_values()))));
         channel
     };
     let is_shared =

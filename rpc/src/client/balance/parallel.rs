@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -11,9 +11,11 @@ use prost::Message;
 use ucrpc_transport::__private::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
+use super::merge::merge;
 use super::subchannel::Found;
 use crate::call::decode::decode_response_message;
 use crate::call::{Among, RawResponse, Response};
+use crate::client::call::decode_polled;
 use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
 use crate::cluster::{Endpoint, MAX_SERVERS};
 use crate::{Code, Deadline, Status};
@@ -27,7 +29,7 @@ impl Channel {
     /// With [`repeatable(false)`](Call::repeatable), it calls an address only once, even if that is listed under several tags.
     #[doc(alias("ParallelChannel", "broadcast"))]
     pub fn all(&self) -> Parallel {
-        Parallel { channel: self.clone(), is_partitioned: false, fail_limit: 1 }
+        Parallel { channel: self.clone(), is_partitioned: false, fail_limit: 1, keeps_last: false }
     }
 
     /// Sends each call to one server of each partition. A server with the tag `N/M` has partition N of M, counted from 0.
@@ -83,13 +85,14 @@ impl RawCaller for Part {
 
 /// Sends each call to several [parts](Part) at once. Generated clients take it instead of a channel.
 ///
-/// Awaiting a call merges the responses in the order of the parts, as protobuf does: repeated fields and attachments are
-/// joined, and of other fields the last one that is set counts. [`Call::each`] returns them one by one instead.
+/// Awaiting a call merges the responses in the order of the parts: repeated fields, maps and attachments are joined. The call fails with
+/// [`Code::ERESPONSE`] if the parts differ in another field, or in the value of a map's key. [`Call::each`] returns them one by one instead.
 #[derive(Debug, Clone)]
 pub struct Parallel {
     channel: Channel,
     is_partitioned: bool,
     fail_limit: usize,
+    keeps_last: bool,
 }
 
 type Results = Vec<Result<RawResponse, Status>>;
@@ -101,6 +104,13 @@ impl Parallel {
     #[must_use]
     pub fn fail_limit(mut self, parts: usize) -> Self {
         self.fail_limit = parts.max(1);
+        self
+    }
+
+    /// Merges as protobuf does: of a field that is not repeated, the last value that is set counts, and the others are lost.
+    #[must_use]
+    pub fn keep_last_values(mut self) -> Self {
+        self.keeps_last = true;
         self
     }
 
@@ -181,17 +191,54 @@ impl Parallel {
     }
 }
 
-impl RawCaller for Parallel {
-    type Future = CombinedCall;
+/// The future of a [`Parallel`]'s call. Dropping it cancels the parts. Without the response's type, it merges as protobuf does.
+#[must_use = "dropping it cancels the call"]
+pub struct MergedCall {
+    parts: Pin<Box<dyn Future<Output = Result<Vec<RawResponse>, Status>> + Send>>,
+    started: Instant,
+    keeps_last: bool,
+}
 
-    fn call(&self, call: RawCall) -> CombinedCall {
-        let (this, started) = (self.clone(), Instant::now());
-        Box::pin(async move {
-            let (_, results) = this.run(call, Some(this.fail_limit)).await?;
-            let mut merged = merge(&results.into_iter().flatten().collect::<Vec<_>>());
-            merged.stats.latency = started.elapsed();
-            Ok(merged)
-        })
+debug!(MergedCall, |this| keeps_last: this.keeps_last);
+
+impl MergedCall {
+    fn poll_with(
+        &mut self,
+        cx: &mut Context<'_>,
+        merge: impl FnOnce(Vec<Bytes>) -> Result<Bytes, Status>,
+    ) -> Poll<Result<RawResponse, Status>> {
+        let mut parts = ready!(self.parts.as_mut().poll(cx))?;
+        let message = merge(parts.iter_mut().map(|part| std::mem::take(&mut part.message)).collect())?;
+        let mut merged = RawResponse { message, ..join_rest(&parts) };
+        merged.stats.latency = self.started.elapsed();
+        Poll::Ready(Ok(merged))
+    }
+}
+
+impl Future for MergedCall {
+    type Output = Result<RawResponse, Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // Serialized messages in a row are their merged message.
+        self.poll_with(cx, |messages| Ok(messages.concat().into()))
+    }
+}
+
+impl RawCaller for Parallel {
+    type Future = MergedCall;
+
+    fn call(&self, call: RawCall) -> MergedCall {
+        let this = self.clone();
+        let parts = async move { Ok(this.run(call, Some(this.fail_limit)).await?.1.into_iter().flatten().collect()) };
+        MergedCall { parts: Box::pin(parts), started: Instant::now(), keeps_last: self.keeps_last }
+    }
+
+    fn poll_decoded<M: Message + Default>(
+        call: &mut MergedCall,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        let polled = if call.keeps_last { Pin::new(call).poll(cx) } else { call.poll_with(cx, merge::<M>) };
+        decode_polled(polled, |_| {})
     }
 
     fn block_on<F: Future>(&self, future: F) -> F::Output {
@@ -215,11 +262,10 @@ impl<Req: Message, Resp: Message + Default> Call<Parallel, Req, Resp> {
     }
 }
 
-/// Serialized messages in a row are their merged message.
-fn merge(responses: &[RawResponse]) -> RawResponse {
-    let joined = |of: fn(&RawResponse) -> &[u8]| Bytes::from(responses.iter().map(of).collect::<Vec<_>>().concat());
-    let (message, attachment) = (joined(|part| &part.message), joined(|part| &part.attachment));
-    let mut merged = RawResponse { message, attachment, ..responses.last().cloned().unwrap_or_default() };
+/// Joins the attachments and the statistics of the parts.
+fn join_rest(responses: &[RawResponse]) -> RawResponse {
+    let attachment = Vec::from_iter(responses.iter().map(|part| &part.attachment[..])).concat().into();
+    let mut merged = RawResponse { attachment, ..responses.last().cloned().unwrap_or_default() };
     for RawResponse { stats, .. } in responses.iter().rev().skip(1) {
         merged.stats.attempts += stats.attempts;
         merged.stats.retries += stats.retries;

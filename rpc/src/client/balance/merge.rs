@@ -1,0 +1,170 @@
+//! Merges the responses of a call's parts without losing a value.
+//!
+//! protobuf's own merge keeps only the last value of a field that is not repeated. A response's type does not say which fields those
+//! are, so this finds out by watching what the type does with a record that it gets twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+use crate::call::decode::decode_response_message;
+use crate::{Code, Status};
+
+/// One value of a field.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Record<'a> {
+    /// With its key.
+    whole: &'a [u8],
+    /// Without its key and its length.
+    value_len: usize,
+}
+
+/// The records of each field. `None` if the bytes are no message.
+fn fields(mut bytes: &[u8]) -> Option<BTreeMap<u32, Vec<Record<'_>>>> {
+    let mut fields = BTreeMap::<_, Vec<_>>::new();
+    while !bytes.is_empty() {
+        let start = bytes;
+        let (number, wire) = decode_key(&mut bytes).ok()?;
+        let mut value = bytes;
+        skip_field(wire, number, &mut bytes, DecodeContext::default()).ok()?;
+        if wire == WireType::LengthDelimited {
+            decode_varint(&mut value).ok()?;
+        }
+        let record = Record { whole: &start[..start.len() - bytes.len()], value_len: value.len() - bytes.len() };
+        fields.entry(number).or_default().push(record);
+    }
+    Some(fields)
+}
+
+/// What an empty `M` becomes with these records. Those that it refuses have no effect.
+fn with<'a, M: Message + Default>(records: impl IntoIterator<Item = &'a [u8]>) -> M {
+    let mut message = M::default();
+    for mut record in records {
+        _ = decode_key(&mut record)
+            .and_then(|(number, wire)| message.merge_field(number, wire, &mut record, DecodeContext::default()));
+    }
+    message
+}
+
+/// Returns true if the field with these `records` is a list, or a map that keeps all of them.
+fn keeps_all<M: Message + Default>(number: u32, records: &[Record<'_>]) -> bool {
+    let first = records[0];
+    let [once, twice] = [1, 2].map(|count| with::<M>(std::iter::repeat_n(first.whole, count)).encoded_len());
+    if twice > once && twice - once >= first.value_len {
+        return true;
+    }
+
+    let mut empty = Vec::new();
+    prost::encoding::bytes::encode(number, &Bytes::new(), &mut empty);
+    let count = |more: Option<&[u8]>| {
+        let merged = with::<M>(records.iter().map(|record| record.whole).chain(more)).encode_to_vec();
+        fields(&merged).and_then(|mut fields| fields.remove(&number)).map_or(0, |kept| kept.len())
+    };
+    let kept = count(None);
+    (kept > 1 || count(Some(&empty)) > 1) && kept == BTreeSet::from_iter(records).len()
+}
+
+/// The serialized message that has the lists of all `parts`, and the values in which they agree.
+///
+/// # Errors
+///
+/// [`Code::ERESPONSE`] if a part is no valid `M`, or if the parts differ in a field that is not repeated.
+pub(super) fn merge<M: Message + Default>(parts: Vec<Bytes>) -> Result<Bytes, Status> {
+    // Equal values must have equal bytes, and unknown fields must not count.
+    let again = |part| decode_response_message::<M>(part).map(|message| message.encode_to_vec());
+    let parts = parts.into_iter().map(again).collect::<Result<Vec<_>, _>>()?;
+    let Some(by_part) = parts.iter().map(|part| fields(part)).collect::<Option<Vec<_>>>() else {
+        return Ok(parts.concat().into());
+    };
+
+    let mut merged = Vec::with_capacity(parts.iter().map(Vec::len).sum());
+    for number in BTreeSet::from_iter(by_part.iter().flat_map(BTreeMap::keys).copied()) {
+        let values = Vec::from_iter(by_part.iter().map(|fields| fields.get(&number).map_or_default(Vec::as_slice)));
+        let mut records = values.concat();
+        if !keeps_all::<M>(number, &records) {
+            if let Some(part) = values.iter().position(|value| *value != values[0]) {
+                return Err(differ(number, part));
+            }
+            records = values[0].to_vec();
+        }
+        records.iter().for_each(|record| merged.extend_from_slice(record.whole));
+    }
+    Ok(merged.into())
+}
+
+fn differ(number: u32, part: usize) -> Status {
+    let text = format!(
+        "parts 0 and {part} differ in the response's field {number}, and merging would keep only one value: \
+         use `each()`, or `Parallel::keep_last_values`"
+    );
+    Status::new(Code::ERESPONSE, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, PartialEq, Message)]
+    struct Answer {
+        #[prost(uint64, tag = "1")]
+        count: u64,
+        #[prost(string, tag = "2")]
+        name: String,
+        #[prost(string, repeated, tag = "3")]
+        keys: Vec<String>,
+        #[prost(uint32, repeated, tag = "4")]
+        sizes: Vec<u32>,
+        #[prost(btree_map = "string, uint32", tag = "5")]
+        by_kind: BTreeMap<String, u32>,
+        #[prost(message, optional, boxed, tag = "6")]
+        inner: Option<Box<Self>>,
+    }
+
+    fn merged(parts: impl IntoIterator<Item = Answer>) -> Result<Answer, Status> {
+        let parts = parts.into_iter().map(|part| part.encode_to_vec().into()).collect();
+        merge::<Answer>(parts).and_then(decode_response_message)
+    }
+
+    fn with(change: impl FnOnce(&mut Answer)) -> Answer {
+        let mut answer = Answer::default();
+        change(&mut answer);
+        answer
+    }
+
+    #[test]
+    fn lists_and_maps_are_joined_and_equal_values_stay_once() {
+        let inner = Some(Box::new(with(|it| (it.count, it.sizes) = (1, vec![9]))));
+        let part = |keys: &[&str], sizes: &[u32], kinds: &[(&str, u32)]| Answer {
+            count: 7,
+            name: "store".into(),
+            keys: keys.iter().map(ToString::to_string).collect(),
+            sizes: sizes.to_vec(),
+            by_kind: kinds.iter().map(|(kind, count)| (kind.to_string(), *count)).collect(),
+            inner: inner.clone(),
+        };
+        let parts = [part(&["", "a"], &[1], &[("x", 1)]), part(&[], &[], &[]), part(&["a"], &[1, 2], &[("y", 2)])];
+        assert_eq!(merged(parts).unwrap(), part(&["", "a", "a"], &[1, 1, 2], &[("x", 1), ("y", 2)]));
+        assert_eq!(merged([part(&[], &[], &[]), part(&[], &[], &[("x", 1)])]).unwrap(), part(&[], &[], &[("x", 1)]));
+    }
+
+    #[test]
+    fn no_value_hides_another() {
+        type Change = fn(&mut Answer, u32);
+        let changes: [(u32, Change); 4] = [
+            (1, |it, value| it.count = value.into()),
+            (2, |it, value| it.name = "n".repeat(value as usize)),
+            (5, |it, value| it.by_kind = [("x".into(), value), ("y".into(), 1)].into()),
+            (6, |it, value| {
+                it.inner = Some(Box::new(with(|it| (it.count, it.sizes) = (9 + u64::from(value), vec![1]))))
+            }),
+        ];
+        for (number, change) in changes {
+            for values in [[10, 20], [1, 0], [0, 1]] {
+                let status = merged(values.map(|value| with(|it| change(it, value)))).unwrap_err();
+                assert!(status.message().contains(&format!("field {number},")), "{status}");
+            }
+        }
+    }
+}
