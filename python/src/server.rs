@@ -54,6 +54,7 @@ pub(crate) struct Settings {
     tls: Option<Py<Tls>>,
     max_message: usize,
     max_concurrency: Option<usize>,
+    reauthenticate: Option<f64>,
     http: bool,
     grpc: bool,
 }
@@ -86,6 +87,7 @@ impl Server {
             .limits(limits::for_messages(max_frame))
             .max_message(max_frame)
             .max_running_bytes(running_bytes)
+            .reauthenticate(settings.reauthenticate.map(to_duration).transpose()?)
             .reuse_port(settings.reuse_port);
         for endpoint in settings.endpoints {
             builder = match endpoint {

@@ -48,8 +48,11 @@ class ServerOptions(TypedDict, total=False):
       Default: 131,072.
 
     `authenticator`: Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler
-      would. It runs once for each connection, and for each call of gRPC. After 10 s without a name, the client is
+      would. It runs when a connection begins, and for each call of gRPC. After 10 s without a name, the client is
       refused.
+
+    `reauthenticate`: The seconds after which the authenticator checks each connection again. A refusal stops its new
+      calls, and its running ones 20 s later. Default: 60. `None` suits tokens that work only once.
 
     `interceptors`: Each gets the method's name and the context, and returns a context manager that encloses the
       handler. The first is outermost. They may refuse the call or replace its exception, but cannot suppress that. A
@@ -70,6 +73,7 @@ class ServerOptions(TypedDict, total=False):
     max_message: int
     max_concurrency: int | None
     authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
+    reauthenticate: float | None
     interceptors: Sequence[Interceptor]
     http: bool
     grpc: bool
@@ -85,6 +89,7 @@ class ServerSettings:
     max_message: int = MAX_MESSAGE
     max_concurrency: int | None = None
     authenticator: object = None
+    reauthenticate: float | None = 60.0
     interceptors: object = ()
     http: bool = False
     grpc: bool = False

@@ -27,6 +27,7 @@ mod pooled;
 pub(crate) mod protocol;
 mod prpc;
 mod queued;
+mod recheck;
 mod running;
 mod runtime;
 mod shared;

@@ -165,13 +165,18 @@ fn tower_layers_work_on_both_sides(bed: &Bed) {
 }
 
 fn credentials_are_checked_once_for_each_connection(bed: &Bed) {
+    let twice = Server::builder().authenticate(|_| Ok(())).identify(async |_, _| Ok(()));
+    let error = twice.listen("tcp://127.0.0.1:0").start().unwrap_err();
+    assert!(error.to_string().contains("one authenticator"), "{error}");
+
     let (service, seen) = Service::new(Way::Inline);
     let asked = Arc::new(AtomicU64::new(0));
     let count = asked.clone();
-    let server = bed.serve(Server::builder().service(EchoServer::new(service)).authenticate(move |data| {
-        count.fetch_add(1, Ordering::SeqCst);
-        if data == b"sesame" { Ok(()) } else { Err(Status::new(Code::EPERM, "who are you?")) }
-    }));
+    let server =
+        bed.serve(Server::builder().service(EchoServer::new(service)).reauthenticate(None).authenticate(move |data| {
+            count.fetch_add(1, Ordering::SeqCst);
+            if data == b"sesame" { Ok(()) } else { Err(Status::new(Code::EPERM, "who are you?")) }
+        }));
     let good = EchoClient::new(bed.channel(&server).credentials("sesame").connect_lazy().unwrap());
     // Over `auto://`, the first calls would otherwise use a connection of their own.
     good.caller().block_on(good.caller().connected()).unwrap();

@@ -27,6 +27,7 @@ pub const ON_PORTS: &[Case] = cases![
     tls_tells_the_authenticator_who_calls,
     tls_refuses_with_the_reason_on_both_sides,
     tls_is_renewed_under_load,
+    tls_ends_a_connection_whose_authority_was_removed,
     tls_handshakes_do_not_hold_up_calls,
     tls_handshakes_that_stall_are_ended,
 ];
@@ -197,4 +198,16 @@ fn tls_handshakes_that_stall_are_ended(bed: &Bed) {
     let (address, _listener) = bed.silent();
     let status = who(&bed.channel_to(&address).tls(tls).transport(hasty).connect_lazy().unwrap()).unwrap_err();
     assert!(status.message().contains("in the TLS handshake"), "{status}");
+}
+
+fn tls_ends_a_connection_whose_authority_was_removed(bed: &Bed) {
+    let (folder, ours, theirs) = (tempfile::tempdir().unwrap(), Authority::new("ours"), Authority::new("theirs"));
+    let own = ours.issue(&["127.0.0.1"]);
+    let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust(theirs.write(folder.path())).unwrap();
+    let server = bed.serve(server(&tls.trust_rdma(true)).reauthenticate(Duration::from_millis(20)));
+    let channel = channel(bed, &server, &showing(&theirs.issue(&["ada"]), &ours));
+    assert_eq!(who(&channel).unwrap(), "ada");
+
+    ours.write(folder.path());
+    eventually("the client is refused", || who(&channel).is_err());
 }

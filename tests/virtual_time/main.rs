@@ -12,6 +12,7 @@ mod cluster;
 mod faults;
 mod overload;
 mod relay;
+mod revocation;
 mod service;
 mod timing;
 mod world;
@@ -86,6 +87,9 @@ const CASES: &[Case] = &[
     case!(age::only_the_grace_period_ends_calls_and_streams, ALL, 3),
     case!(age::calls_that_cross_the_signal_need_no_retry, ALL, 3),
     case!(age::a_client_is_asked_to_leave_only_after_it_has_shown_its_credentials, &[Network::SharedMemory], 1),
+    case!(revocation::a_revoked_token_stops_new_calls_and_later_running_ones, ALL, 3),
+    case!(revocation::a_token_that_is_renewed_under_load_fails_no_call, DIRECT, 2),
+    case!(revocation::a_token_that_works_once_needs_no_recheck, DIRECT, 1),
 ];
 
 fn main() -> ExitCode {

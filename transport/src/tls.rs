@@ -146,6 +146,14 @@ impl Tls {
         }
     }
 
+    /// See [`check_client`](crate::__private::check_client).
+    pub(crate) fn check_again(&self, certificate: &Certificate) -> Result<()> {
+        if certificate.expires.is_some_and(|expires| expires < SystemTime::now()) {
+            return Err(Error::new(ErrorKind::Refused, "the client's certificate has expired"));
+        }
+        self.0.keys.verify_client(&certificate.chain)
+    }
+
     /// Checks that this side can dial `address`.
     pub(crate) fn check_client(&self, address: &Address) -> Result<()> {
         if matches!(address, Address::Shm(_) | Address::UcxCm(_)) {
@@ -212,6 +220,8 @@ pub(crate) trait Keys: Send + Sync {
     fn reload(&self) -> Result<()>;
     /// When the certificate expires and its whole lifetime, and why the latest files are not in use.
     fn condition(&self) -> (Option<(SystemTime, Duration)>, Option<Error>);
+    /// Verifies a client's chain in DER, unless the application has made the configurations.
+    fn verify_client(&self, chain: &[Vec<u8>]) -> Result<()>;
     /// Begins a server's session. `ahead` has arrived already.
     fn accept(&self, alpn: Vec<Vec<u8>>, ahead: Vec<u8>) -> Result<Box<dyn Session>>;
     /// Begins a client's session with `host`, whose certificate must have the name `expected`.

@@ -90,7 +90,7 @@ impl Channel {
 
     /// Replaces the credentials of this channel and its clones, for example before a token expires.
     ///
-    /// A server checks credentials once for each connection. So later calls use new connections, while running calls and
+    /// A connection keeps the credentials with which it has begun. So later calls use new connections, while running calls and
     /// open streams end on the old ones. Nothing happens if the credentials are the same as before.
     pub fn set_credentials(&self, credentials: impl Into<Bytes>) {
         let new = credentials.into();

@@ -208,7 +208,7 @@ impl ServerBuilder {
 
     /// Verifies the credentials in the first call of each connection, and returns who the client is. They are empty if
     /// the client sent none. After an error or a panic the server refuses the call with
-    /// [`ERPCAUTH`](crate::Code::ERPCAUTH), and closes the connection.
+    /// [`ERPCAUTH`](crate::Code::ERPCAUTH), and closes the connection. It [asks again](Self::reauthenticate) each minute.
     ///
     /// Every call of the connection carries the identity:
     ///
@@ -234,7 +234,7 @@ impl ServerBuilder {
     }
 
     /// Like [`Self::authenticate`], but `verify` may wait for another service, and also gets the [`Peer`] with its address and
-    /// its certificate. A server has one authenticator: the one that was set last.
+    /// its certificate. A server has one authenticator, and a second one fails [`Self::start`].
     ///
     /// The client's calls wait until the future is ready, for at most 10 s. Other clients do not wait. The future runs on the
     /// dispatcher, so it must not block. It may use tokio as a handler does.
@@ -258,10 +258,26 @@ impl ServerBuilder {
         I: Send + Sync + 'static,
         F: Future<Output = Result<I, Status>> + Send + 'static,
     {
+        if self.inner.authenticator.is_some() {
+            let text =
+                "a server has one authenticator: join the checks of `authenticate` and `identify` in one function";
+            self.failed.get_or_insert(invalid(text));
+        }
         self.inner.authenticator = Some(Arc::new(move |credentials, peer| {
             let verdict = verify(credentials, peer);
             Box::pin(async move { Ok(Arc::new(verdict.await?) as Identity) })
         }));
+        self
+    }
+
+    /// How often the server checks each connection's credentials and client certificate again, give or take 10%. Default: each
+    /// minute. `None` suits tokens that work only once. gRPC and JSON show their credentials with each call instead.
+    ///
+    /// A refusal ends the connection. New calls do not run: ucrpc's clients repeat them on a new connection, where they show their
+    /// current credentials. Running calls and open streams get the server's [`grace`](Self::grace) period. An authenticator that
+    /// cannot decide changes nothing, and the identity that it returns replaces the former one.
+    pub fn reauthenticate(mut self, every: impl Into<Option<Duration>>) -> Self {
+        self.inner.rechecks.every = every.into();
         self
     }
 
@@ -295,7 +311,8 @@ impl ServerBuilder {
         self
     }
 
-    /// How long running calls and open streams may take to end after the future of [`Self::serve_until`] is ready.
+    /// How long running calls and open streams may take to end after the future of [`Self::serve_until`] is ready, or after their
+    /// connection's credentials were [revoked](Self::reauthenticate).
     /// Default: 20 s. Kubernetes ends a container after 30 s.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
@@ -317,6 +334,10 @@ impl ServerBuilder {
         if self.inner.max_age.age == Some(Duration::ZERO) {
             return Err(invalid("`max_connection_age` must not be 0: leave it out for no limit"));
         }
+        if self.inner.rechecks.every == Some(Duration::ZERO) {
+            return Err(invalid("`reauthenticate` must not be 0: write `None` to turn it off"));
+        }
+        self.inner.rechecks.grace = self.grace;
         self.inner.methods = MethodTable::new(&self.inner.registry);
         self.prepare_handlers()?;
         let spreads = self.is_concurrent && self.place.is_none();

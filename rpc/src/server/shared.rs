@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use ucrpc_transport::Tls;
 
 use super::activity::History;
-use super::age::MaxAge;
+use super::age::{MaxAge, Rechecks};
 use super::called::MethodTable;
 use super::handlers::Handlers;
 use super::latency::Latencies;
@@ -68,6 +68,7 @@ pub(crate) struct ServerInner {
     /// The program has set a keepalive, so no connection waits through an outage.
     pub(super) has_own_keepalive: bool,
     pub(super) max_age: MaxAge,
+    pub(super) rechecks: Rechecks,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,

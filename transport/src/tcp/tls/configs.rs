@@ -11,7 +11,7 @@ use rustls::{
     ClientConfig, ClientConnection, Connection, NamedGroup, RootCertStore, ServerConfig, ServerConnection,
     client::Resumption,
     crypto::{CryptoProvider, SupportedKxGroup, ring, ring::kx_group},
-    pki_types::{ServerName, TrustAnchor},
+    pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime},
     server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier},
     sign::SingleCertAndKey,
 };
@@ -67,6 +67,14 @@ impl Configs {
             configs.client = client(key, roots.clone());
         }
         Self { roots, validity: own.and_then(Own::validity), ..configs }
+    }
+
+    pub(super) fn verify_client(&self, chain: &[Vec<u8>]) -> Result<()> {
+        let chain = Vec::from_iter(chain.iter().map(|der| CertificateDer::from_slice(der)));
+        let (Some(roots), Some((first, others))) = (self.roots.clone(), chain.split_first()) else { return Ok(()) };
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider(&[])).build().map_err(invalid)?;
+        let verified = verifier.verify_client_cert(first, others, UnixTime::now());
+        verified.map(drop).map_err(|error| invalid(format!("the client's certificate is no longer accepted: {error}")))
     }
 
     /// `ahead` is what the client has sent so far.

@@ -200,6 +200,11 @@ impl Keys for Renewing {
         (state.configs.validity, state.error.clone())
     }
 
+    fn verify_client(&self, chain: &[Vec<u8>]) -> Result<()> {
+        let configs = self.state(FRESH).configs.clone();
+        configs.verify_client(chain)
+    }
+
     fn accept(&self, alpn: Vec<Vec<u8>>, ahead: Vec<u8>) -> Result<Box<dyn Session>> {
         let configs = self.state(FRESH).for_role(true);
         Ok(super::session::begin(configs.accept(alpn, &ahead)?, ahead))
