@@ -53,6 +53,11 @@ pub(crate) struct Name {
     pub(crate) is_ambiguous: bool,
 }
 
+/// The token for Consul in the environment.
+pub(crate) fn inherited_token() -> Option<String> {
+    std::env::var("CONSUL_HTTP_TOKEN").ok().map(|token| token.trim().to_owned())
+}
+
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

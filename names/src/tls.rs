@@ -1,18 +1,20 @@
 //! HTTPS with ucrpc's own TLS, which renews certificates from their files and explains its errors.
 
 use std::io::{Read, Write};
+use std::net::SocketAddr;
 
 use ucrpc_rpc::cluster::ResolveError;
 use ucrpc_transport::__private::Mutex;
+use ucrpc_transport::__private::is_trusted_network;
 use ucrpc_transport::Tls;
 use ureq::unversioned::transport::{
     Buffers, ConnectionDetails, Connector, Either, LazyBuffers, NextTimeout, Transport, TransportAdapter,
 };
 
-use crate::name::Name;
+use crate::name::{Kind, Name, inherited_token};
 
 /// Takes the options for TLS out of a name, and reads their files.
-pub(crate) fn settings(name: &mut Name) -> Result<Option<Tls>, ResolveError> {
+fn settings(name: &mut Name) -> Result<Option<Tls>, ResolveError> {
     let (scheme, options) = (name.kind.scheme(), ["tls_ca", "tls_cert", "tls_key", "tls_name"]);
     if !name.has_tls {
         if has_tls_option(name) {
@@ -50,16 +52,43 @@ fn read(_: &str, _: Option<(String, String)>) -> Result<Tls, ResolveError> {
     Err(ResolveError::new("a name service with TLS needs the feature `tls` of ucrpc-names"))
 }
 
-/// Puts TLS on each connection, if there are settings for it.
+/// Puts TLS on each connection, if there are settings for it. Otherwise it keeps secrets off networks that are not trusted.
 #[derive(Debug)]
-pub(crate) struct Secure(pub(crate) Option<Tls>);
+pub(crate) struct Secure {
+    tls: Option<Tls>,
+    guards_secrets: bool,
+    scheme: &'static str,
+}
+
+impl Secure {
+    pub(crate) fn new(name: &mut Name) -> Result<Self, ResolveError> {
+        let trusts_network = name.take("trust_network").is_some_and(|value| value != "false");
+        let inherited = inherited_token().filter(|_| name.kind == Kind::Consul);
+        let guards_secrets = !trusts_network && name.secrets().chain(inherited).any(|secret| !secret.is_empty());
+        Ok(Self { tls: settings(name)?, guards_secrets, scheme: name.kind.scheme() })
+    }
+
+    fn check_secrecy(&self, addresses: &[SocketAddr]) -> std::io::Result<()> {
+        let Some(peer) = addresses.iter().find(|at| self.guards_secrets && !is_trusted_network(at.ip())) else {
+            return Ok(());
+        };
+        Err(std::io::Error::other(format!(
+            "the login would travel in the clear to {peer}: write {}+https://, or, if you trust that network, add \
+             ?trust_network=true or name it in UCRPC_TRUST",
+            self.scheme
+        )))
+    }
+}
 
 impl<In: Transport> Connector<In> for Secure {
     type Out = Either<In, Secured>;
 
     fn connect(&self, details: &ConnectionDetails<'_>, socket: Option<In>) -> Result<Option<Self::Out>, ureq::Error> {
         let Some(socket) = socket else { return Ok(None) };
-        let Some(tls) = &self.0 else { return Ok(Some(Either::A(socket))) };
+        let Some(tls) = &self.tls else {
+            self.check_secrecy(&details.addrs)?;
+            return Ok(Some(Either::A(socket)));
+        };
         let mut socket = TransportAdapter::new(socket.boxed(), details.current_time.clone());
         socket.set_timeout(details.timeout);
         let host = details.uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -116,6 +145,20 @@ impl Transport for Secured {
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    #[test]
+    fn a_login_needs_tls_or_a_trusted_network() {
+        let check = |name: &str, address: &str| {
+            let mut name = super::Name::parse(name).unwrap().unwrap();
+            super::Secure::new(&mut name).unwrap().check_secrecy(&[address.parse().unwrap()])
+        };
+        for name in ["etcd://me:sesame@host/a", "consul://sesame@host/a", "nacos://host/a?accessToken=sesame"] {
+            assert!(check(name, "192.0.2.1:1").unwrap_err().to_string().contains("?trust_network=true"));
+            check(name, "127.0.0.1:1").unwrap();
+        }
+        check("etcd://me:sesame@host/a?trust_network=true", "192.0.2.1:1").unwrap();
+        check("etcd://host/a", "192.0.2.1:1").unwrap();
+    }
 
     #[test]
     fn options_for_tls_without_tls_are_refused() {

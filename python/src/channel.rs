@@ -32,6 +32,8 @@ pub(crate) struct Settings {
     timeout: Option<f64>,
     tls: Option<Py<Tls>>,
     credentials: Option<PyBackedBytes>,
+    trust_network: bool,
+    require_rdma: Option<bool>,
     balance: Option<String>,
     attempts: u32,
     retry: String,
@@ -66,6 +68,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
         .retry(retry)
         .wait_policy(wait_policy()?)
         .wait_for_ready(settings.wait_for_ready)
+        .trust_network(settings.trust_network)
         .limits(limits::for_messages(settings.max_message))
         .max_message(settings.max_message.min(limits::MAX_FRAME));
     if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
@@ -76,6 +79,9 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     }
     if let Some(credentials) = &settings.credentials {
         builder = builder.credentials(Bytes::copy_from_slice(credentials));
+    }
+    if let Some(is_required) = settings.require_rdma {
+        builder = builder.require_rdma(is_required);
     }
     if let Some(balance) = &settings.balance {
         builder = builder.balance(balance.parse().map_err(invalid)?);

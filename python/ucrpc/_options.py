@@ -35,7 +35,13 @@ class ChannelOptions(TypedDict, total=False):
 
     `tls`: Connects with TLS, and never without.
 
-    `credentials`: What a server with an authenticator gets on each new connection.
+    `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
+      `trust_network`.
+
+    `trust_network`: Lets credentials travel without TLS to any address.
+
+    `require_rdma`: Keeps all calls off TCP. They wait for RDMA or shared memory, or fail with the reason. By default,
+      the variable `UCRPC_REQUIRE` decides.
 
     `balance`: How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses.
 
@@ -62,6 +68,8 @@ class ChannelOptions(TypedDict, total=False):
     timeout: float | None
     tls: Tls | None
     credentials: bytes | None
+    trust_network: bool
+    require_rdma: bool | None
     balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
     attempts: int
     retry: Literal["not_started", "retryable"]
@@ -84,6 +92,8 @@ class ChannelSettings:
     wait_for_ready: bool = False
     max_message: int = MAX_MESSAGE
     outage_timeout: float | None = None
+    trust_network: bool = False
+    require_rdma: bool | None = None
 
 
 class StreamOptions(TypedDict, total=False):

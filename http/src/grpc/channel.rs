@@ -64,6 +64,7 @@ struct Inner {
     timeout: Option<Duration>,
     max_message: usize,
     credentials: Mutex<Option<Bytes>>,
+    trusts_network: bool,
     interceptors: Interceptors,
 }
 

@@ -19,6 +19,9 @@ pub struct AccessOptions {
     /// A file with the token that clients must present. Other users must not be able to read it.
     #[arg(long, global = true, env = "UCBLK_TOKEN_FILE", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
+    /// Lets tokens travel without TLS beyond loopback. Whoever can read that network can then use them.
+    #[arg(long, global = true, env = "UCBLK_TRUST_NETWORK", value_parser = clap::builder::FalseyValueParser::new())]
+    pub trust_network: bool,
     /// Turns TLS on. Both sides need a certificate from the authority in this file.
     #[arg(long, global = true, env = "UCBLK_TLS_CA", value_name = "FILE", requires_all = ["tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
@@ -35,6 +38,8 @@ pub struct AccessOptions {
 pub struct Access {
     /// The token that is presented.
     pub token: Option<Bytes>,
+    /// The token may travel without TLS beyond loopback.
+    pub trusts_network: bool,
     /// The certificates, with TLS.
     pub tls: Option<Tls>,
     /// The dispatcher of the channels, if they do not use ucrpc's own.
@@ -75,7 +80,7 @@ impl Access {
             }
             _ => None,
         };
-        Ok(Self { token: options.token_file.as_deref().map(read_token).transpose()?, tls, ..Self::default() })
+        Ok(Self { token: options.token_file.as_deref().map(read_token).transpose()?, trusts_network: options.trust_network, tls, ..Self::default() })
     }
 
     /// The channel to a node.
@@ -83,7 +88,7 @@ impl Access {
         let mut channel =
             self.adjust.iter().fold(Channel::builder(address), |channel, adjust| adjust(address, channel));
         if let Some(token) = &self.token {
-            channel = channel.credentials(token.clone());
+            channel = channel.credentials(token.clone()).trust_network(self.trusts_network);
         }
         if let Some(tls) = &self.tls {
             channel = channel.tls(tls.clone());

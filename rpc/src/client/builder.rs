@@ -408,8 +408,16 @@ impl ChannelBuilder {
     }
 
     /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.
+    ///
+    /// Beyond loopback, calls with credentials fail unless the channel has TLS or [trusts the network](Self::trust_network).
     pub fn credentials(mut self, credentials: impl Into<Bytes>) -> Self {
         self.settings.credentials = Some(credentials.into()).into();
+        self
+    }
+
+    /// Lets credentials travel without TLS to any address. Default: only to loopback, and to the networks of `UCRPC_TRUST`.
+    pub fn trust_network(mut self, trust: bool) -> Self {
+        self.settings.trusts_network = trust;
         self
     }
 

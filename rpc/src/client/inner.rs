@@ -9,6 +9,9 @@ use bytes::Bytes;
 use ucrpc_transport::__private::outage::{ClientRules, Role};
 use ucrpc_transport::__private::{has_own_keepalive, peer};
 use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
+use ucrpc_transport::{__private::check_secrecy, Sender};
+
+use crate::Status;
 
 use super::attempts::Starts;
 use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
@@ -80,6 +83,8 @@ pub(super) struct Settings {
     pub(super) hedge: Option<Duration>,
     /// They may change while the channel lives. Only the first requests of a connection look at them.
     pub(super) credentials: Mutex<Option<Bytes>>,
+    /// Credentials may travel without TLS.
+    pub(super) trusts_network: bool,
     pub(super) interceptors: Interceptors,
 }
 
@@ -215,6 +220,14 @@ impl ChannelInner {
     pub(super) fn paused_timeout(&self) -> Option<PausedTimer> {
         self.paused.as_ref().filter(|_| self.has_timeout)?;
         self.timeout.map(|after| self.paused_timer(after))
+    }
+
+    /// The credentials for a request on this connection. Fails if strangers could read them there.
+    pub(super) fn credentials_for(&self, connection: &Sender) -> Result<Option<Bytes>, Status> {
+        let credentials = self.credentials();
+        let info = connection.info().filter(|_| credentials.is_some() && !self.trusts_network);
+        info.map_or(Ok(()), check_secrecy).map_err(|error| Status::from(error).unstarted(true))?;
+        Ok(credentials)
     }
 
     /// The open connections to all servers.

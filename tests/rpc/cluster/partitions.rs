@@ -74,7 +74,10 @@ struct Users {
 
 impl Users {
     fn new(bed: &Bed, runtime: &Runtime, naming: Naming) -> Self {
-        let name = |port, rest: &str| format!("etcd://root:right@{}/all/{naming:?}-{rest}", naming.hosts(port));
+        let name = |port, rest: &str| {
+            let joint = if rest.contains('?') { '&' } else { '?' };
+            format!("etcd://root:right@{}/all/{naming:?}-{rest}{joint}trust_network=true", naming.hosts(port))
+        };
         let follow = |port, rest| lazy(bed, cluster(name(port, rest)).unwrap());
         let terms = Arc::<Mutex<Terms>>::default();
         for (port, own) in PORTS.into_iter().zip(1..) {

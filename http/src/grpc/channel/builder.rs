@@ -22,6 +22,7 @@ pub struct GrpcChannelBuilder {
     timeout: Option<Duration>,
     max_message: usize,
     credentials: Option<Bytes>,
+    trusts_network: bool,
     interceptors: Interceptors,
 }
 
@@ -36,6 +37,7 @@ impl GrpcChannelBuilder {
             timeout: Some(Duration::from_secs(5)),
             max_message: MAX_MESSAGE_SIZE,
             credentials: None,
+            trusts_network: false,
             interceptors: Interceptors::default(),
         }
     }
@@ -90,9 +92,16 @@ impl GrpcChannelBuilder {
         self
     }
 
-    /// Sends `authorization: Bearer <token>` with each call, instead of any such metadata.
+    /// Sends `authorization: Bearer <token>` with each call, instead of any such metadata. Beyond loopback, that needs TLS or
+    /// [`Self::trust_network`].
     pub fn credentials(mut self, token: impl Into<Bytes>) -> Self {
         self.credentials = Some(token.into());
+        self
+    }
+
+    /// Lets credentials travel without TLS to any address. Default: only to loopback, and to the networks of `UCRPC_TRUST`.
+    pub fn trust_network(mut self, trust: bool) -> Self {
+        self.trusts_network = trust;
         self
     }
 
@@ -108,11 +117,28 @@ impl GrpcChannelBuilder {
     ///
     /// If the address or the authority is not valid, or the dispatchers cannot be started.
     pub fn connect_lazy(self) -> Result<GrpcChannel, Status> {
-        let Self { target, authority, keepalive, place, transport, timeout, max_message, credentials, interceptors } =
-            self;
+        let Self {
+            target,
+            authority,
+            keepalive,
+            place,
+            transport,
+            timeout,
+            max_message,
+            credentials,
+            trusts_network,
+            interceptors,
+        } = self;
         let (target, dispatcher) = (target?, place.map_or_else(Place::channels, Ok)?.any().clone());
         let link = Arc::new(Link::new(target, authority, transport.for_calls(), keepalive, dispatcher)?);
-        Ok(GrpcChannel(Arc::new(Inner { link, timeout, max_message, credentials: credentials.into(), interceptors })))
+        Ok(GrpcChannel(Arc::new(Inner {
+            link,
+            timeout,
+            max_message,
+            credentials: credentials.into(),
+            trusts_network,
+            interceptors,
+        })))
     }
 
     /// Builds the channel and opens its connection, within the channel's timeout.

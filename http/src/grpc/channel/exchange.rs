@@ -78,9 +78,9 @@ impl Call {
         let Self { channel, method, options } = self;
         loop {
             let open = channel.within(channel.or_timeout(options.deadline), channel.0.link.open()).await?;
-            let Open { mut requests, backlog, inflows, traffic } = open;
+            let Open { mut requests, backlog, inflows, traffic, exposure } = open;
             (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
-            let (mut head, deadline) = (request::head(&channel.0, method, options)?, options.deadline);
+            let (mut head, deadline) = (request::head(&channel.0, method, options, exposure)?, options.deadline);
             let on_stream = on_stream.clone();
             let submission = backlog.submit(move |permit| {
                 request::set_timeout(&mut head, deadline);

@@ -18,7 +18,10 @@ use h2::client::{Connection, SendRequest};
 use hyper::http::uri::{Authority, Scheme};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::{__private::Mutex, Address, ConnectionConfig, Dispatcher, log};
+use ucrpc_transport::{
+    __private::{Mutex, check_secrecy},
+    Address, ConnectionConfig, Dispatcher, log,
+};
 
 use super::{
     backlog::Backlog,
@@ -43,6 +46,8 @@ pub(super) struct Open {
     pub(super) backlog: Arc<Backlog>,
     pub(super) inflows: Arc<Inflows>,
     pub(super) traffic: Arc<Traffic>,
+    /// Why strangers could read credentials on it.
+    pub(super) exposure: Option<Status>,
 }
 
 type Attempt = Shared<oneshot::Receiver<Result<Open, (Status, Instant)>>>;
@@ -194,8 +199,14 @@ async fn handshake(dispatcher: &Dispatcher, address: &Address, config: Connectio
     builder.max_concurrent_reset_streams(RESETS).max_local_error_reset_streams(None).data_frame_budget(usize::MAX);
     let (requests, mut http2) = builder.handshake(io).await.map_err(broken)?;
     let mut pings = http2.ping_pong().ok_or(Code::EINTERNAL)?;
-    let open =
-        Open { requests, backlog: Arc::default(), inflows: Arc::new(Inflows::new(None)), traffic: Arc::default() };
+    let exposure = connection.info().and_then(|info| check_secrecy(info).err()).map(Status::from);
+    let open = Open {
+        requests,
+        exposure,
+        backlog: Arc::default(),
+        inflows: Arc::new(Inflows::new(None)),
+        traffic: Arc::default(),
+    };
     let mut driver = Driver { http2, intake, backlog: open.backlog.clone(), inflows: open.inflows.clone() };
     // The answer to a ping shows that the server speaks HTTP/2, and comes after its limits.
     let end = select(poll_fn(|cx| driver.poll(cx)), dispatcher.sleep_until(Instant::now() + patience));

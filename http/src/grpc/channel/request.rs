@@ -32,8 +32,14 @@ pub(super) fn check(options: &CallOptions) -> Result<bool, Status> {
     Err(Status::invalid_argument(text))
 }
 
-/// The headers of a call, without those that are set when h2 gets them: `te`, and [the timeout](set_timeout).
-pub(super) fn head(channel: &Inner, name: &MethodName, options: &CallOptions) -> Result<Request<()>, Status> {
+/// The headers of a call, without those that are set when h2 gets them: `te`, and [the timeout](set_timeout). `exposure` is the
+/// error for a call with credentials.
+pub(super) fn head(
+    channel: &Inner,
+    name: &MethodName,
+    options: &CallOptions,
+    exposure: Option<Status>,
+) -> Result<Request<()>, Status> {
     let invalid = |what| Status::invalid_argument(format!("the {what} has characters that no header may have"));
     let text = |what, bytes: &[u8]| HeaderValue::from_bytes(bytes).map_err(|_| invalid(what));
     let uri = Uri::builder().scheme(channel.link.scheme()).authority(channel.link.authority.clone());
@@ -52,6 +58,7 @@ pub(super) fn head(channel: &Inner, name: &MethodName, options: &CallOptions) ->
         keys::warn_of_odd(all);
     }
     if let Some(token) = &*channel.credentials.lock() {
+        exposure.filter(|_| !channel.trusts_network).map_or(Ok(()), Err)?;
         let mut value = text("token", &[b"Bearer ", &token[..]].concat())?;
         value.set_sensitive(true);
         all.insert(header::AUTHORIZATION, value);
