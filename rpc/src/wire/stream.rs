@@ -129,6 +129,8 @@ struct Peer {
     need_feedback: bool,
     reads: bool,
     ends: bool,
+    /// What messages and ends for it name as their source.
+    source: Option<i64>,
     /// Its window, or 0 if it has not announced that.
     window: u64,
 }
@@ -226,8 +228,17 @@ impl Stream {
                 need_feedback: peer.need_feedback,
                 reads: peer.writable,
                 ends: peer.ends,
+                source: Some(self.id),
                 window: 0,
             });
+        }
+    }
+
+    /// Leaves this side's id out of the frames for a peer that is ucrpc. The peer would otherwise answer a frame for a pushed stream that
+    /// has ended with a reset, which can overtake its last messages.
+    pub(crate) fn omit_source(&mut self) {
+        if let Some(peer) = self.peer.as_mut().filter(|peer| peer.ends) {
+            peer.source = None;
         }
     }
 
@@ -445,7 +456,7 @@ impl Stream {
         self.written += len as u64;
         StreamFrameMeta {
             has_continuation: Some(false),
-            ..StreamFrameMeta::new(StreamFrameKind::Data, peer.id, Some(self.id))
+            ..StreamFrameMeta::new(StreamFrameKind::Data, peer.id, peer.source)
         }
     }
 
@@ -538,7 +549,7 @@ impl Stream {
     /// The same after [`Self::handle_frame`] has failed, to say why before the reset.
     pub(crate) fn last_frame(&self) -> Option<StreamFrameMeta> {
         let peer = self.peer.filter(|peer| peer.ends)?;
-        Some(StreamFrameMeta::new(StreamFrameKind::End, peer.id, Some(self.id)))
+        Some(StreamFrameMeta::new(StreamFrameKind::End, peer.id, peer.source))
     }
 
     /// Closes the stream. If this returns a frame, send it to the peer.
@@ -546,7 +557,7 @@ impl Stream {
         let was_open = self.phase == Phase::Open;
         self.end(StreamEvent::None);
         let peer = self.peer.filter(|_| was_open)?;
-        Some(StreamFrameMeta::new(StreamFrameKind::Close, peer.id, Some(self.id)))
+        Some(StreamFrameMeta::new(StreamFrameKind::Close, peer.id, peer.source))
     }
 
     /// Breaks the stream off. If this returns a frame, send it to the peer.
