@@ -59,3 +59,9 @@ unsafe extern "C" fn getrandom(out: *mut u8, len: usize, flags: libc::c_uint) ->
     }
     len as isize
 }
+
+/// Ends the process at once. Dropping a dispatcher, and the usual exit, would wait for a clock that has stopped.
+pub(crate) fn exit(code: i32) -> ! {
+    // SAFETY: this call takes only a number.
+    unsafe { libc::_exit(code) }
+}

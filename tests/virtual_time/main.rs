@@ -139,12 +139,12 @@ fn history(case: &Case, seed: u64) -> Result<String, Failed> {
     Ok(history)
 }
 
-/// Runs a case, and ends the process without dropping its dispatchers, which would wait for a clock that has stopped.
+/// Runs a case, and ends the process.
 fn simulate(case: &Case, seed: u64) -> ! {
     // A dispatcher would catch the panic of a task.
     std::panic::set_hook(Box::new(|panic| {
         eprintln!("at {:?}: {panic}", clock::now());
-        std::process::exit(1);
+        clock::exit(1);
     }));
     clock::start(seed);
 
@@ -160,5 +160,5 @@ fn simulate(case: &Case, seed: u64) -> ! {
     for server in world.nodes.iter().filter_map(|node| node.server.as_ref()) {
         assert_eq!(server.stats().running, 0);
     }
-    std::process::exit(0)
+    clock::exit(0)
 }

@@ -289,6 +289,7 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_SEED=$(({seed}+1000)) UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card --connectx \
              prlimit --memlock=1073741824 cargo test --workspace --test ordinary -- card/generated_conversations",
             "UCRPC_SEEDS={seed}..$(({seed}+10)) cargo test --workspace --test virtual_time",
+            "UCRPC_SEEDS={seed}..$(({seed}+1000)) cargo test --workspace --test guarantees",
         ],
         long: FULL_COUNTS,
         ..STEP

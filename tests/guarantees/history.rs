@@ -1,0 +1,151 @@
+//! What callers and handlers have seen, and whether the guarantees allow that. It knows nothing of how ucrpc keeps them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use ucrpc::{Code, Status};
+
+use crate::clock;
+use crate::settings::Settings;
+
+pub(crate) const FOR_EVER: Duration = Duration::MAX;
+
+/// By how much an event may miss its time.
+pub(crate) const SLACK: Duration = Duration::from_millis(10);
+
+/// What the script has done to a connection or a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Harm {
+    /// A connection has ended, perhaps with messages under way.
+    Break,
+    /// The server or a socket is silent, so calls may time out.
+    Silence,
+    /// The server refuses new calls, and cancels what outlasts its grace period.
+    Stop,
+    /// The channel has new credentials.
+    Token,
+}
+
+/// A call, a typed stream, or the opening of a byte stream.
+#[derive(Debug, Default)]
+pub(crate) struct Call {
+    pub(crate) during: Range<Duration>,
+    pub(crate) is_stream: bool,
+    pub(crate) is_repeatable: bool,
+    /// Its timeout may be too short even for a healthy server.
+    pub(crate) is_hasty: bool,
+    /// `None` if its caller has dropped it.
+    pub(crate) end: Option<Result<(), Status>>,
+    /// The byte stream before it, and how many of its messages must be ready when the handler starts.
+    pub(crate) follows: Option<(usize, usize)>,
+}
+
+/// One start of a handler.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) call: usize,
+    /// The messages of each byte stream that were ready by then.
+    pub(crate) ready: Vec<usize>,
+}
+
+/// A byte stream.
+#[derive(Debug, Default)]
+pub(crate) struct Log {
+    pub(crate) during: Range<Duration>,
+    pub(crate) sent: usize,
+    pub(crate) is_closed: bool,
+    pub(crate) received: usize,
+    /// How the server's reader has seen it end.
+    pub(crate) end: Option<Result<(), Status>>,
+}
+
+#[derive(Default)]
+pub(crate) struct History {
+    pub(crate) calls: Vec<Call>,
+    pub(crate) runs: Vec<Run>,
+    pub(crate) logs: Vec<Log>,
+    /// Each with the time in which it may have an effect.
+    pub(crate) harms: Vec<(Harm, Range<Duration>)>,
+}
+
+impl History {
+    pub(crate) fn note(&mut self, harm: Harm, lasts: Duration) {
+        self.harms.push((harm, clock::now()..clock::now().saturating_add(lasts)));
+    }
+
+    pub(crate) fn has(&self, wanted: Harm, during: &Range<Duration>) -> bool {
+        self.harms.iter().any(|(harm, time)| *harm == wanted && time.start <= during.end && during.start <= time.end)
+    }
+
+    fn may_break(&self, during: &Range<Duration>) -> bool {
+        self.has(Harm::Break, during) || self.has(Harm::Silence, during)
+    }
+
+    /// Returns true if one of the exceptions to the order applies to a request that was under way in this time.
+    fn may_be_passed(&self, during: &Range<Duration>, settings: &Settings) -> bool {
+        let has_left_silent_server = settings.outage_timeout.is_none() && self.has(Harm::Silence, during);
+        settings.is_concurrent || has_left_silent_server || (!settings.has_handshake && self.has(Harm::Token, during))
+    }
+
+    pub(crate) fn check(&self, settings: &Settings) {
+        for (number, call) in self.calls.iter().enumerate() {
+            let runs = self.runs.iter().filter(|run| run.call == number).count();
+            println!("call {number}, {runs} runs: {call:?}");
+            self.check_call(number, call, runs, settings);
+        }
+        for log in &self.logs {
+            println!("{log:?}");
+            let is_whole = log.received == log.sent && matches!(log.end, Some(Ok(())));
+            assert!(is_whole || !matches!(log.end, Some(Ok(()))), "guarantee 1: a stream has ended early: {log:?}");
+            let until_end = log.during.start..FOR_EVER;
+            let is_excused = self.may_break(&until_end) || self.has(Harm::Stop, &until_end);
+            assert!(is_whole || !log.is_closed || is_excused, "guarantee 4: a closed stream is short: {log:?}");
+        }
+        self.check_order(settings);
+    }
+
+    fn check_call(&self, number: usize, call: &Call, runs: usize, settings: &Settings) {
+        let require = |holds: bool, rule: &str| assert!(holds, "guarantee {rule}: call {number}, {call:?}");
+        let (may_break, is_stopped) = (self.may_break(&call.during), self.has(Harm::Stop, &call.during));
+        let may_repeat = call.is_repeatable && settings.has_retries && (may_break || is_stopped);
+        require(runs <= if may_repeat { 4 } else { 1 }, "2: a handler has run too often");
+
+        let status = match &call.end {
+            None => return,
+            Some(Ok(())) => return require(runs > 0, "1: a success without a handler"),
+            Some(Err(status)) => status,
+        };
+        require(runs == 0 || !status.did_not_run(), "2: an error denies that the handler has run");
+        let has_cause = match status.code() {
+            Code::ERPCTIMEDOUT | Code::ELIMIT if call.is_hasty => true,
+            Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
+            // Such a refusal is repeated, unless the policy forbids that, or a later call may have run.
+            Code::ELOGOFF if is_stopped && self.may_be_passed(&call.during, settings) => runs == 0,
+            Code::ELOGOFF if is_stopped => {
+                !settings.has_retries || call.is_stream || settings.max_concurrency.is_some()
+            }
+            _ => false,
+        };
+        require(has_cause || may_break, "4: nothing has caused an error");
+    }
+
+    fn check_order(&self, settings: &Settings) {
+        let keeps_order = |run: &&Run| {
+            let call = &self.calls[run.call];
+            matches!(call.end, Some(Ok(()))) && !call.is_repeatable && !call.is_stream
+        };
+        let mut latest = 0;
+        for Run { call: number, ready } in self.runs.iter().filter(keeps_order) {
+            let call = &self.calls[*number];
+            let is_in_order = latest <= *number || self.may_be_passed(&call.during, settings);
+            assert!(is_in_order, "guarantee 3: call {latest} has passed call {number}, {call:?}");
+            latest = latest.max(*number);
+
+            let Some((log, count)) = call.follows else { continue };
+            let since = self.logs[log].during.start..call.during.end;
+            let is_excused =
+                self.may_be_passed(&since, settings) || self.may_break(&since) || self.has(Harm::Stop, &since);
+            assert!(ready[log] >= count || is_excused, "guarantee 3: call {number} has passed messages, {call:?}");
+        }
+    }
+}

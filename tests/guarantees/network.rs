@@ -1,0 +1,143 @@
+//! A proxy between the client and the server, with a delay and a bounded buffer for each direction of each connection.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
+
+use crate::clock;
+
+/// How many reads a direction holds.
+const PACKETS: usize = 4;
+
+/// The first bytes of a side connection.
+const SIDE: &[u8] = b"UCRS";
+
+pub(crate) struct Network {
+    listener: TcpListener,
+    /// The port to which new connections go.
+    pub(crate) server: u16,
+    pairs: Vec<Pair>,
+}
+
+/// A connection.
+struct Pair {
+    /// `None` until its first bytes have come.
+    is_side: Option<bool>,
+    has_call: bool,
+    is_stalled: bool,
+    /// To the server, and to the client.
+    ways: [Way; 2],
+    sockets: [TcpStream; 2],
+}
+
+#[derive(Default)]
+struct Way {
+    held_until: Duration,
+    delay: Duration,
+    /// Each with the time when it is due. An empty one is the end of the stream.
+    packets: VecDeque<(Duration, Vec<u8>)>,
+    has_ended: bool,
+}
+
+impl Default for Network {
+    fn default() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        Self { listener, server: 0, pairs: Vec::new() }
+    }
+}
+
+/// Each fault hits a random connection of its kind, and returns false if there is none.
+impl Network {
+    pub(crate) fn port(&self) -> u16 {
+        self.listener.local_addr().unwrap().port()
+    }
+
+    fn choose(&self, is_side: bool) -> Option<usize> {
+        fastrand::choice(Vec::from_iter((0..self.pairs.len()).filter(|at| self.pairs[*at].is_side == Some(is_side))))
+    }
+
+    pub(crate) fn cut(&mut self, is_side: bool) -> bool {
+        self.choose(is_side).map(|at| self.pairs.remove(at)).is_some()
+    }
+
+    /// Holds back one direction.
+    pub(crate) fn hold(&mut self, is_side: bool, lasts: Duration) -> bool {
+        let way = self.choose(is_side).map(|at| &mut self.pairs[at].ways[fastrand::usize(..2)]);
+        way.map(|way| way.held_until = way.held_until.max(clock::now() + lasts)).is_some()
+    }
+
+    pub(crate) fn held_until(&self) -> Duration {
+        self.pairs.iter().flat_map(|pair| &pair.ways).map(|way| way.held_until).max().unwrap_or_default()
+    }
+
+    /// A stalled handshake looks like a paused server, for which a channel waits. So this spares a connection that has carried no call.
+    pub(crate) fn stall(&mut self) -> bool {
+        self.choose(false).filter(|at| self.pairs[*at].has_call).map(|at| self.pairs[at].is_stalled = true).is_some()
+    }
+
+    pub(crate) fn has_stalled(&self) -> bool {
+        self.pairs.iter().any(|pair| pair.is_stalled)
+    }
+
+    pub(crate) fn cut_stalled(&mut self) {
+        self.pairs.retain(|pair| !pair.is_stalled);
+    }
+
+    /// Moves what is due, and returns how long there is nothing to do.
+    pub(crate) fn step(&mut self) -> Duration {
+        if let Ok((client, _)) = self.listener.accept() {
+            let sockets = [client, TcpStream::connect(("127.0.0.1", self.server)).unwrap()];
+            sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
+            let way = || Way { delay: Duration::from_micros(100 << fastrand::u32(..7)), ..Way::default() };
+            self.pairs.push(Pair { is_side: None, has_call: false, is_stalled: false, ways: [way(), way()], sockets });
+            return Duration::ZERO;
+        }
+
+        self.pairs.retain(|pair| !pair.ways.iter().all(|way| way.has_ended && way.packets.is_empty()));
+        let mut idle_for = Duration::MAX;
+        for Pair { is_side, has_call, ways, sockets, .. } in self.pairs.iter_mut().filter(|pair| !pair.is_stalled) {
+            for (at, way) in ways.iter_mut().enumerate() {
+                idle_for = idle_for.min(way.step(&sockets[at], &sockets[1 - at]));
+            }
+            if let Some((_, first)) = ways[0].packets.front() {
+                is_side.get_or_insert(first.starts_with(SIDE));
+                *has_call = *has_call || first.windows(4).take(200).any(|bytes| bytes == b"PRPC");
+            }
+        }
+        idle_for
+    }
+}
+
+impl Way {
+    fn step(&mut self, mut from: &TcpStream, mut to: &TcpStream) -> Duration {
+        let now = clock::now();
+        if !self.has_ended && self.packets.len() < PACKETS {
+            let mut bytes = [0; 64 << 10];
+            match from.read(&mut bytes) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                result => {
+                    let len = result.unwrap_or(0);
+                    self.has_ended = len == 0;
+                    self.packets.push_back((now + self.delay, bytes[..len].to_vec()));
+                    return Duration::ZERO;
+                }
+            }
+        }
+
+        let Some((due, bytes)) = self.packets.front_mut() else { return Duration::MAX };
+        if self.held_until.max(*due) > now {
+            return self.held_until.max(*due) - now;
+        }
+        if bytes.is_empty() {
+            _ = to.shutdown(Shutdown::Write);
+        }
+        match to.write(bytes) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Duration::MAX,
+            Ok(written) if written < bytes.len() => drop(bytes.drain(..written)),
+            _ => drop(self.packets.pop_front()),
+        }
+        Duration::ZERO
+    }
+}

@@ -1,0 +1,297 @@
+//! The program under test: one task that draws its steps, and the tasks that await its calls.
+
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+use testkit::echo::{EchoClient, EchoRequest};
+use tokio::sync::oneshot;
+use ucrpc::raw::streaming::{ByteStream, StreamConfig};
+use ucrpc::transport::spawn_local;
+use ucrpc::{MemoryRegion, Status};
+
+use crate::clock;
+use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
+use crate::service::{Order, PIECE, content, sleep};
+use crate::settings::{Act, one_in, time};
+use crate::world::{AMPLE, GRACE, World};
+
+const STEPS: usize = 60;
+pub(crate) const REGION: usize = 16 << 20;
+
+/// How long a channel may need to notice a fault, and to get over its backoff.
+const RECOVERY: Duration = Duration::from_secs(3);
+
+/// The writer of the open byte stream.
+struct Writer {
+    stream: ByteStream,
+    number: usize,
+    /// How many calls had started when it was opened.
+    calls: usize,
+}
+
+pub(crate) struct Script {
+    world: Rc<World>,
+    client: EchoClient,
+    pub(crate) region: MemoryRegion,
+    /// Dropping one cancels its call.
+    cancels: RefCell<Vec<oneshot::Sender<()>>>,
+    /// See [`Call::follows`].
+    follows: Cell<Option<(usize, usize)>>,
+    /// The tasks that have not ended.
+    pub(crate) tasks: Cell<usize>,
+}
+
+fn length() -> usize {
+    fastrand::choice([20_000, 140_000, 140_000, 300_000, 600_000]).unwrap()
+}
+
+/// `None` if `future` is not ready in time.
+async fn within<T>(time: Duration, future: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(future), pin!(sleep(time))).await {
+        Either::Left((output, _)) => Some(output),
+        Either::Right(_) => None,
+    }
+}
+
+impl Script {
+    pub(crate) fn new(world: Rc<World>, client: EchoClient) -> Rc<Self> {
+        let region = MemoryRegion::new(REGION).unwrap();
+        Rc::new(Self { world, client, region, cancels: RefCell::default(), follows: None.into(), tasks: 0.into() })
+    }
+
+    pub(crate) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
+        let this = self.clone();
+        this.tasks.update(|tasks| tasks + 1);
+        let counted = async move {
+            task.await;
+            this.tasks.update(|tasks| tasks - 1);
+        };
+        spawn_local(counted).unwrap();
+    }
+
+    /// Writes down the start of a call, and returns its number and its timeout.
+    fn begin(&self, is_stream: bool, is_repeatable: bool) -> (usize, Duration) {
+        let is_hasty = self.world.settings.has_short_timeouts && !is_stream && one_in(4);
+        let (during, follows) = (clock::now()..FOR_EVER, self.follows.get());
+        let calls = &mut self.world.witness.history().calls;
+        calls.push(Call { during, is_stream, is_repeatable, is_hasty, end: None, follows });
+        (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
+    }
+
+    fn end(&self, number: usize, timeout: Duration, end: Option<Result<(), Status>>) {
+        let call = &mut self.world.witness.history().calls[number];
+        (call.during.end, call.end) = (clock::now(), end);
+        let is_late = call.during.end > call.during.start + timeout + SLACK;
+        assert!(!is_late, "guarantee 5: call {number} has outlived its deadline, {call:?}");
+    }
+
+    /// Awaits a call in a task of its own, unless it is cancelled. Some callers are slow to poll.
+    fn follow(
+        self: &Rc<Self>,
+        number: usize,
+        timeout: Duration,
+        call: impl Future<Output = Result<(), Status>> + 'static,
+    ) {
+        let ((cancel, cancelled), this) = (oneshot::channel(), self.clone());
+        self.cancels.borrow_mut().push(cancel);
+        let delay = one_in(8).then(|| time(13));
+        self.spawn(async move {
+            if let Some(delay) = delay {
+                sleep(delay).await;
+            }
+            let end = match select(pin!(call), cancelled).await {
+                Either::Left((result, _)) => Some(result),
+                Either::Right(_) => None,
+            };
+            this.end(number, timeout, end);
+        });
+    }
+
+    fn call(self: &Rc<Self>, up: usize, down: usize, wait: Duration) {
+        let is_repeatable = one_in(5);
+        let (number, timeout) = self.begin(false, is_repeatable);
+        let request = EchoRequest::from(Order { call: number, answer: down, wait, log: None });
+        let mut call = self.client.echo(request.clone()).timeout(timeout);
+        if up > 0 {
+            call = call.attachment(self.world.witness.attachment(number, up));
+        }
+        if is_repeatable {
+            call = call.repeatable(true);
+        }
+        let buffer = (down > 0 && fastrand::bool()).then(|| self.region.try_alloc(down).ok()).flatten();
+        let place = buffer.as_ref().map(|buffer| buffer.as_ptr());
+        if let Some(buffer) = buffer {
+            call = call.receive_into(buffer);
+        }
+
+        let call = call.into_future();
+        self.follow(number, timeout, async move {
+            let response = call.await?;
+            let is_right = response.payload == request.payload && *response.attachment() == content(number, down);
+            assert!(is_right, "guarantee 1: call {number} has a wrong response");
+            assert!(place.is_none_or(|at| at == response.attachment().as_ptr()), "guarantee 1: a stale buffer");
+            Ok(())
+        });
+    }
+
+    fn download(self: &Rc<Self>) {
+        let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
+        let call = self.client.list(Order { call: number, answer: count, ..Order::default() }.into()).timeout(timeout);
+        self.follow(number, timeout, async move {
+            let mut all = call.await?;
+            for at in 0..=count {
+                let payload = all.next().await.transpose()?.map(|message| message.payload);
+                assert!(payload == (at < count).then(|| content(at, PIECE)), "guarantee 1: a download is wrong");
+            }
+            Ok(())
+        });
+    }
+
+    async fn open(&self) -> Option<Writer> {
+        let (call, timeout) = self.begin(true, false);
+        let number = {
+            let logs = &mut self.world.witness.history().logs;
+            logs.push(Log { during: clock::now()..FOR_EVER, ..Log::default() });
+            logs.len() - 1
+        };
+        let opening = self.client.echo(Order { call, log: Some(number), ..Order::default() }.into());
+        let opened = opening.open_stream(StreamConfig::default()).await;
+        self.end(call, timeout, Some(opened.as_ref().map(drop).map_err(Status::clone)));
+        Some(Writer { stream: opened.ok()?.1, number, calls: call + 1 })
+    }
+
+    async fn write(&self, writer: Option<Writer>) -> Option<Writer> {
+        let mut writer = match writer {
+            Some(writer) => writer,
+            None => self.open().await?,
+        };
+        for _ in 0..fastrand::u8(1..5) {
+            let sent = self.world.witness.history().logs[writer.number].sent;
+            let message = content(sent, if fastrand::bool() { 10 } else { length() });
+            let result = within(AMPLE, writer.stream.send(message)).await;
+
+            let mut history = self.world.witness.history();
+            let since = history.logs[writer.number].during.start..clock::now();
+            let has = |harm| history.has(harm, &since);
+            if !matches!(result, Some(Ok(()))) {
+                let has_cause = has(Harm::Break) || has(Harm::Silence) || has(Harm::Stop);
+                assert!(has_cause, "guarantee 4: nothing has caused the end of a stream: {result:?}");
+                return None;
+            }
+            // A call beside an open stream lets a forced change go ahead, and the stream's later messages then keep no order.
+            let may_be_forced = self.world.settings.max_age.is_some() || has(Harm::Token);
+            if !may_be_forced || history.calls.len() == writer.calls {
+                self.follows.set(Some((writer.number, sent + 1)));
+            }
+            history.logs[writer.number].sent += 1;
+        }
+        Some(writer)
+    }
+
+    fn close(&self, writer: Option<Writer>) {
+        let Some(Writer { stream, number, .. }) = writer else { return };
+        stream.close();
+        self.world.witness.history().logs[number].is_closed = true;
+    }
+
+    /// Waits until only the script's own task is left.
+    async fn settle(&self) {
+        while self.tasks.get() > 1 {
+            sleep(Duration::from_millis(500)).await;
+        }
+    }
+
+    /// `is_quiet` says that no message has been under way for a while.
+    fn disturb(&self, act: Act, is_quiet: bool) {
+        let (world, mut network) = (&self.world, self.world.network.borrow_mut());
+        // A client learns of a fault only when its socket's bytes flow again.
+        let held = network.held_until().max(world.paused_until.get()).saturating_sub(clock::now());
+        let note = |harm, lasts: Duration| world.witness.history().note(harm, lasts.saturating_add(held));
+        match act {
+            Act::CutMain if network.cut(false) => note(Harm::Break, RECOVERY),
+            Act::CutSide if network.cut(true) && !is_quiet => note(Harm::Break, RECOVERY),
+            Act::DelayMain if held.is_zero() => _ = network.hold(false, time(16)),
+            Act::HoldMain | Act::HoldSide | Act::Pause => {
+                let lasts = time(24);
+                if act == Act::Pause {
+                    world.paused_until.update(|until| until.max(clock::now() + lasts));
+                }
+                if act == Act::Pause || network.hold(act == Act::HoldSide, lasts) {
+                    note(Harm::Silence, lasts + RECOVERY);
+                }
+            }
+            Act::Stall if network.stall() => note(Harm::Silence, FOR_EVER),
+            Act::Restart | Act::Kill => {
+                note(Harm::Stop, GRACE + RECOVERY);
+                if act == Act::Kill {
+                    note(Harm::Break, RECOVERY);
+                }
+                network.server = world.restart(act == Act::Restart);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) async fn run(self: Rc<Self>) {
+        let (mut writer, mut is_quiet) = (None, true);
+        for step in 0..STEPS {
+            let act = *fastrand::choice(&self.world.settings.acts).unwrap();
+            println!("{:?} {act:?}, next call {}", clock::now(), self.world.witness.history().calls.len());
+            let was_quiet = std::mem::take(&mut is_quiet);
+            match act {
+                Act::Small => self.call(0, 0, Duration::ZERO),
+                Act::Put => self.call(length(), 0, Duration::ZERO),
+                Act::Get => self.call(0, length(), Duration::ZERO),
+                Act::Burst => (0..10).for_each(|_| self.call(9000, 9000, Duration::ZERO)),
+                Act::Slow => self.call(10, 10, time(20)),
+                Act::Download => self.download(),
+                Act::Write => writer = self.write(writer).await,
+                Act::Close => self.close(writer.take()),
+                Act::Cancel => {
+                    let mut cancels = self.cancels.borrow_mut();
+                    cancels.retain(|cancel| !cancel.is_closed());
+                    fastrand::choice(0..cancels.len()).into_iter().for_each(|at| drop(cancels.swap_remove(at)));
+                }
+                Act::Token => self.renew_token(step),
+                Act::Sleep => sleep(time(21)).await,
+                Act::Idle => {
+                    self.settle().await;
+                    sleep(RECOVERY + time(25)).await;
+                    is_quiet = true;
+                }
+                fault => self.disturb(fault, was_quiet),
+            }
+            if fastrand::bool() {
+                sleep(time(14)).await;
+            }
+        }
+        self.close(writer);
+        self.recover().await;
+    }
+
+    fn renew_token(&self, token: usize) {
+        self.client.caller().set_credentials(token.to_string());
+        self.world.witness.history().note(Harm::Token, Duration::ZERO);
+    }
+
+    /// Checks that calls succeed again once the faults are over.
+    async fn recover(self: &Rc<Self>) {
+        let settings = &self.world.settings;
+        let is_stalled = self.world.network.borrow().has_stalled();
+        // A new token frees a channel from a stalled connection, unless it waits through outages.
+        if is_stalled && settings.outage_timeout.is_none() {
+            self.renew_token(STEPS);
+        } else if is_stalled {
+            self.world.network.borrow_mut().cut_stalled();
+        }
+        sleep(2 * AMPLE).await;
+        let result = self.client.echo(EchoRequest::default()).await;
+        result.expect("guarantee 5: the channel has not recovered");
+
+        self.world.network.borrow_mut().cut_stalled();
+        self.settle().await;
+    }
+}

@@ -1,0 +1,97 @@
+//! What a seed decides before the first step.
+
+use std::time::Duration;
+
+/// One step of the script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Act {
+    Small,
+    Put,
+    Get,
+    /// Several calls at once.
+    Burst,
+    /// A call whose handler waits before it answers.
+    Slow,
+    /// A typed stream from the server.
+    Download,
+    /// Messages on the byte stream, which is opened if necessary.
+    Write,
+    Close,
+    Cancel,
+    Token,
+    /// The server stops gracefully, and its successor already listens.
+    Restart,
+    /// The same without a grace period.
+    Kill,
+    /// The server does not run for a while.
+    Pause,
+    CutMain,
+    CutSide,
+    /// One direction of a socket is late, but too briefly for anybody to call it silent.
+    DelayMain,
+    /// The same for up to seconds.
+    HoldMain,
+    HoldSide,
+    /// A main connection stalls for good inside the proxy.
+    Stall,
+    Sleep,
+    /// Waits until all calls have ended, and then for long enough that connections rest.
+    Idle,
+}
+
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) acts: Vec<Act>,
+    /// The address is `auto://`, and not `tcp://`.
+    pub(crate) has_handshake: bool,
+    /// Each connection over TCP is soon replaced by one over shared memory.
+    pub(crate) has_faster: bool,
+    pub(crate) is_concurrent: bool,
+    pub(crate) has_retries: bool,
+    pub(crate) first_backoff: Duration,
+    pub(crate) outage_timeout: Option<Duration>,
+    pub(crate) max_age: Option<Duration>,
+    pub(crate) max_concurrency: Option<usize>,
+    pub(crate) has_short_timeouts: bool,
+    pub(crate) has_short_send_queue: bool,
+    pub(crate) flows: usize,
+}
+
+pub(crate) fn one_in(count: u8) -> bool {
+    fastrand::u8(..count) == 0
+}
+
+/// A time of up to 2^`most_bits` microseconds. Short times are as likely as long ones.
+pub(crate) fn time(most_bits: u32) -> Duration {
+    Duration::from_micros(fastrand::u64(..1 << fastrand::u32(6..=most_bits)))
+}
+
+impl Settings {
+    pub(crate) fn draw() -> Self {
+        use Act::*;
+        let (has_handshake, is_concurrent) = (!one_in(4), one_in(4));
+
+        let mut acts = vec![Small, Put, Get, Burst, Download, Write, Close, Cancel, Token, DelayMain, Sleep];
+        acts.retain(|_| !one_in(3));
+        acts.extend(fastrand::choice([Small, Put, Burst]));
+        // A fault excuses errors, so most seeds have few of them.
+        acts.extend([CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)));
+        // These would bring a concurrent server's workers into play, which run in real time.
+        acts.extend([Slow, Slow, Restart, Restart, Kill].into_iter().filter(|_| !is_concurrent && one_in(4)));
+
+        Self {
+            has_handshake,
+            has_faster: has_handshake && one_in(3),
+            is_concurrent,
+            has_retries: !one_in(3),
+            first_backoff: time(17),
+            outage_timeout: one_in(3).then_some(Duration::from_secs(30)),
+            max_age: one_in(3).then(|| Duration::from_millis(40) + time(20)),
+            max_concurrency: (acts.contains(&Slow) && one_in(2)).then(|| fastrand::usize(2..6)),
+            has_short_timeouts: fastrand::bool(),
+            has_short_send_queue: fastrand::bool(),
+            flows: fastrand::usize(..4),
+            acts,
+        }
+    }
+}
