@@ -6,7 +6,7 @@ use prost::Message;
 use prost_types::FileDescriptorProto;
 
 use crate::{
-    load::File,
+    file::File,
     set::{Set, without_comments},
     similar,
 };

@@ -7,7 +7,7 @@ use prost_types::{
 };
 
 use crate::{
-    Extern,
+    paths::Extern,
     walk::{self, At, number},
 };
 

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, fmt::Write as _};
 use prost_build::{Method, Service, ServiceGenerator};
 use prost_types::method_options::IdempotencyLevel;
 
-use crate::{graph::Graph, layout::Layouts, load::File, required::Checks};
+use crate::{file::File, graph::Graph, layout::Layouts, required::Checks, rust_names::module_name};
 
 /// Generates the code of services, and adds the checks to that of messages.
 #[derive(Debug)]
@@ -306,24 +306,6 @@ fn full_name(service: &Service) -> String {
     } else {
         format!("{}.{}", service.package, service.proto_name)
     }
-}
-
-/// The service's name in snake case, as prost names modules.
-pub(crate) fn module_name(service: &str) -> String {
-    let mut out = String::new();
-    let mut previous: Option<char> = None;
-    let mut letters = service.trim_start_matches("r#").chars().peekable();
-    while let Some(letter) = letters.next() {
-        let after_lower = previous.is_some_and(|c| c.is_lowercase() || c.is_ascii_digit());
-        let ends_acronym =
-            previous.is_some_and(char::is_uppercase) && letters.peek().is_some_and(|next| next.is_lowercase());
-        if letter.is_uppercase() && (after_lower || ends_acronym) {
-            out.push('_');
-        }
-        out.extend(letter.to_lowercase());
-        previous = Some(letter);
-    }
-    out
 }
 
 fn client_method_name(name: &str) -> String {

@@ -50,12 +50,14 @@
 mod editions;
 mod embed;
 mod extensions;
+mod file;
 mod generator;
 mod graph;
 mod layout;
 mod load;
 mod locate;
 mod names;
+mod paths;
 mod repairs;
 mod required;
 mod rust_names;
@@ -74,7 +76,14 @@ use prost_types::{
     field_descriptor_proto::Type,
 };
 
-use crate::{graph::Graph, layout::Layouts, required::Checks, rust_names::Naming, source::CustomOptions};
+use crate::{
+    graph::Graph,
+    layout::Layouts,
+    paths::{Extern, PROST_PATH, is_within},
+    required::Checks,
+    rust_names::Naming,
+    source::CustomOptions,
+};
 
 /// What the command line tool and the Python package need of the loader. It is no API.
 #[doc(hidden)]
@@ -139,24 +148,6 @@ pub fn configure() -> Builder {
         elsewhere: Extern(vec![".google.protobuf".to_owned()]),
         config,
     }
-}
-
-/// Where generated code finds prost.
-const PROST_PATH: &str = "::ucrpc::__generated::prost";
-
-/// The packages and messages whose code is not generated, because it exists elsewhere.
-#[derive(Debug)]
-struct Extern(Vec<String>);
-
-impl Extern {
-    fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|path| is_within(name, path))
-    }
-}
-
-/// Returns true if the full `name` is `path`, or is declared inside it.
-fn is_within(name: &str, path: &str) -> bool {
-    name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
 /// The file with a module for each package, which `include_proto!()` includes.

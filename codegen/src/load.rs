@@ -17,10 +17,11 @@ use protox::{
 };
 
 use crate::{
+    file::File,
     locate::{find, import_name},
     names, set, similar,
     source::{self, CustomOptions, failure},
-    walk::{self, invalid, number, place},
+    walk::{invalid, number, place},
 };
 
 /// Files with all that they import. Imports come first.
@@ -29,27 +30,6 @@ pub(crate) struct Schema {
     pub(crate) files: Vec<File>,
     /// What was read from the disk.
     pub(crate) paths: BTreeSet<PathBuf>,
-}
-
-/// A compiled file.
-#[derive(Debug)]
-pub(crate) struct File {
-    /// The file as prost reads it. One with an edition is [spelt out](crate::editions), which is not valid for other tools.
-    pub(crate) proto: FileDescriptorProto,
-    /// The serialized file as it is declared, with all that prost's types have no field for.
-    pub(crate) declared: Vec<u8>,
-    pub(crate) has_edition: bool,
-    /// The full names of its enums that take only their declared numbers.
-    pub(crate) closed_enums: Vec<String>,
-}
-
-impl File {
-    /// A file in proto2 or proto3.
-    pub(crate) fn new(proto: FileDescriptorProto, declared: Vec<u8>) -> Self {
-        let closed = walk::enums(&proto).into_iter().filter(|_| proto.syntax() != "proto3");
-        let closed_enums = closed.map(|(at, _)| at.name).collect();
-        Self { proto, declared, has_edition: false, closed_enums }
-    }
 }
 
 impl Schema {

@@ -8,8 +8,8 @@ use std::collections::{HashMap, HashSet};
 use prost_types::{FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Label};
 
 use crate::{
-    PROST_PATH,
     graph::{Graph, Table, is_message},
+    paths::PROST_PATH,
     rust_names::{camel, has_getter, snake},
     walk,
 };

@@ -14,8 +14,7 @@ use prost_types::{
 };
 
 use crate::{
-    Extern,
-    generator::module_name,
+    paths::Extern,
     walk::{self, At, invalid, number},
 };
 
@@ -209,4 +208,22 @@ fn check_message<'a>(
         paths.take(&outside(at), &snake(message.name()), at.clone(), file)?;
     }
     Ok(())
+}
+
+/// The service's name in snake case, as prost names modules.
+pub(crate) fn module_name(service: &str) -> String {
+    let mut out = String::new();
+    let mut previous: Option<char> = None;
+    let mut letters = service.trim_start_matches("r#").chars().peekable();
+    while let Some(letter) = letters.next() {
+        let after_lower = previous.is_some_and(|c| c.is_lowercase() || c.is_ascii_digit());
+        let ends_acronym =
+            previous.is_some_and(char::is_uppercase) && letters.peek().is_some_and(|next| next.is_lowercase());
+        if letter.is_uppercase() && (after_lower || ends_acronym) {
+            out.push('_');
+        }
+        out.extend(letter.to_lowercase());
+        previous = Some(letter);
+    }
+    out
 }

@@ -8,7 +8,7 @@ use prost::{
 };
 use prost_types::FileDescriptorProto;
 
-use crate::{editions, load::File};
+use crate::{editions, file::File};
 
 /// A `FileDescriptorSet` whose files stay serialized.
 #[derive(Message)]

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Label};
 
 use crate::{
-    load::File,
+    file::File,
     walk::{self, number},
 };
 

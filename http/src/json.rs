@@ -21,7 +21,7 @@ use ucrpc_rpc::{
     server::{Calls, Monitor, NewCall},
 };
 
-use self::convert::{Converter, Schemas};
+use self::convert::{Converter, LENIENT, Schemas};
 use crate::{
     call::{self, arriving::Arriving, codes, headers},
     outcomes,
@@ -29,9 +29,6 @@ use crate::{
 
 /// A response may have this many times the bytes of a request.
 const RESPONSE_FACTOR: usize = 16;
-
-/// Ends the error for a fault that brpc ignores.
-const LENIENT: &str = " (a server with Http::lenient_json(true) ignores that)";
 
 /// The settings for calls with JSON.
 #[derive(Clone)]

@@ -58,6 +58,8 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod __private;
 mod address;
 mod dial;
 mod listener;
@@ -101,22 +103,4 @@ fn config() -> ConnectionConfig {
         .linger(Duration::from_secs(120))
         // HTTP/2 writes 16 KiB at a time. Those pieces go out without asking the peer first.
         .rendezvous_from(64 << 10)
-}
-
-/// What `ucrpc tunnel` needs from this crate. It is not an API.
-#[doc(hidden)]
-pub mod __private {
-    use ucrpc_transport::{__private::with_key_proof, ListenConfig};
-
-    use super::{Address, TcpListener, TcpStream, config, dial::dial, io};
-
-    /// Listens for clients that have the cluster key.
-    pub async fn bind_with_key(address: &Address) -> io::Result<TcpListener> {
-        TcpListener::bind_with(address, ListenConfig::default().connection(with_key_proof(config()))).await
-    }
-
-    /// Connects to a server that uses this crate. It never goes on without a hello, because the server may demand the key.
-    pub async fn connect_with_key(address: &Address) -> io::Result<TcpStream> {
-        TcpStream::new(dial(&address.clone().with_override()?, with_key_proof(config())).await?)
-    }
 }

@@ -132,8 +132,30 @@ def test_a_module_lives_next_to_that_of_protoc(head: str, tmp_path: Path) -> Non
 
 def test_mistakes_name_the_file_and_the_line(tmp_path: Path) -> None:
     (tmp_path / "bad.proto").write_text('syntax = "proto3";\nmessage A { Absent a = 1; }')
-    for name, text in {"bad.proto": "bad.proto:2:", "gone.proto": "No such file"}.items():
+    for name, text in {"bad.proto": "bad.proto:2:", "gone.proto": "there is no file"}.items():
         command = [sys.executable, "-m", "ucrpc.gen", name]
         done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
         assert done.returncode == 1 and text in done.stderr and "Traceback" not in done.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["bad.proto"]
+
+
+@pytest.mark.parametrize(
+    ("text", "check"),
+    [
+        (b'syntax = "proto3";\n// \xb1\xed\nmessage M { string name = 1; }', "m.M(name='a')"),
+        (b'\xef\xbb\xbfsyntax = "proto3";\r\nmessage M { string name = 1; }', "m.M(name='a')"),
+        (b"message M { optional double most = 1 [default = 1.7976931348623157e308]; }", "m.M().most > 1e308"),
+        (b'syntax = "proto3"; message M { string host_name = 1; string hostname = 2; }', "m.M(hostname='a')"),
+        (
+            b'edition = "2024"; import option "google/protobuf/cpp_features.proto";'
+            b"message M { string name = 1 [features.(pb.cpp).string_type = VIEW]; }",
+            "m.M(name='a')",
+        ),
+    ],
+)
+def test_files_that_protoc_takes_give_modules_that_can_be_imported(text: bytes, check: str, tmp_path: Path) -> None:
+    (tmp_path / "api").mkdir()
+    (tmp_path / "elsewhere.proto").write_bytes(text)
+    (tmp_path / "api/a.proto").symlink_to(tmp_path / "elsewhere.proto")
+    run(sys.executable, "-m", "ucrpc.gen", "-Iapi", "a.proto", cwd=tmp_path)
+    run(sys.executable, "-c", f"import a_rpc as m; assert {check}", cwd=tmp_path / "api")

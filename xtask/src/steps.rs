@@ -10,7 +10,7 @@ mod long;
 pub(crate) mod release;
 mod step;
 
-pub(crate) use self::step::{SEED, Step};
+pub(crate) use self::step::{Group, SEED, Step};
 
 /// When the steps of a table run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,15 +33,6 @@ impl Tier {
             Self::ByName => "Only by name",
         }
     }
-}
-
-/// Steps that belong together. On the command line, its name stands for all of them.
-#[derive(Debug)]
-pub(crate) struct Group {
-    pub(crate) name: &'static str,
-    /// What its steps check.
-    pub(crate) about: &'static str,
-    pub(crate) steps: &'static [Step],
 }
 
 /// All steps, in the order in which they run.

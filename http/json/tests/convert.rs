@@ -177,7 +177,11 @@ fn a_server_refuses_exactly_the_values_that_are_too_deep_for_prost() {
     for (open, close, most) in [(r#"{"a":"#, "}", 33), ("[", "]", 49)] {
         for levels in [most, most + 1] {
             let json = format!(r#"{{"value":{}1{}}}"#, open.repeat(levels), close.repeat(levels));
-            let decoded = DynamicMessage::decode(ALL.clone(), &*from_json(&json, Tool).unwrap());
+            // Generated code counts a map's entry as a level, unlike `DynamicMessage`.
+            let bytes = from_json(&json, Tool).unwrap();
+            let (mut record, mut value) = (&bytes[..], prost_reflect::prost_types::Value::default());
+            let (_, wire) = prost::encoding::decode_key(&mut record).unwrap();
+            let decoded = prost::encoding::message::merge(wire, &mut value, &mut record, Default::default());
             assert_eq!(decoded.is_ok(), levels == most, "{json}");
             let is_named = from_json(&json, Brpc).err().map(|error| error.ends_with("nested more than 100 deep"));
             assert_eq!(is_named, (levels > most).then_some(true), "{json}");

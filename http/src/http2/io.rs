@@ -219,6 +219,10 @@ pub(crate) fn broken(error: h2::Error) -> Status {
             return Status::new(Code::ELOGOFF, text).with_origin(Origin::Server);
         }
         Some(Reason::CANCEL) => (Code::ECANCELED, Origin::Connection),
+        // This side has broken off an upload.
+        Some(Reason::INTERNAL_ERROR) if error.is_reset() && !error.is_remote() && !error.is_library() => {
+            (Code::ECANCELED, Origin::Connection)
+        }
         Some(Reason::ENHANCE_YOUR_CALM) => (Code::ELIMIT, Origin::Connection),
         _ if error.is_io() || error.is_go_away() => (Code::EFAILEDSOCKET, Origin::Connection),
         _ => (Code::EPROTO, Origin::Connection),

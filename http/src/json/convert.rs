@@ -15,7 +15,8 @@ use ucrpc_rpc::{
 };
 use ucrpc_transport::__private::Mutex;
 
-use super::LENIENT;
+/// Ends the error for a fault that brpc ignores.
+pub(super) const LENIENT: &str = " (a server with Http::lenient_json(true) ignores that)";
 
 /// A message up to this length is converted in place, in about a millisecond.
 const IN_PLACE: usize = 32 << 10;

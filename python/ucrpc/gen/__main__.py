@@ -27,13 +27,13 @@ def main() -> None:
         "-o", "--output", metavar="FILE.py", type=Path, help="default: NAME_rpc.py beside the first file, NAME.proto"
     )
     arguments = parser.parse_args()
-    files = [file.resolve() for file in arguments.files]
-    includes = [folder.resolve() for folder in arguments.include or dict.fromkeys(file.parent for file in files)]
+    files = arguments.files
+    includes = arguments.include or list(dict.fromkeys(file.parent for file in files))
     name = re.sub(r"\W", "_", files[0].stem) + "_rpc.py"
-    output = arguments.output or arguments.files[0].with_name(name)
+    # A file may be named as an import would name it.
+    first = next((it / files[0] for it in (Path(), *includes) if (it / files[0]).is_file()), files[0])
+    output = arguments.output or first.with_name(name)
     try:
-        for file in files:
-            file.stat()
         schema = compile_schema(files, includes)
         source = write_module(schema, [file.name for file in files])
         (output / name if output.is_dir() else output).write_text(source, encoding="utf-8")

@@ -10,29 +10,19 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from google.protobuf.descriptor_pb2 import (
-    FieldDescriptorProto,
-    FileDescriptorProto,
-    FileDescriptorSet,
-    MethodDescriptorProto,
-)
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet
 from google.protobuf.message import Message
 
 from .. import _native
-from ._names import is_builtin
 
 
 def compile_schema(files: list[Path], includes: list[Path]) -> FileDescriptorSet:
     try:
         schema = FileDescriptorSet.FromString(_native.compile_protos(files, includes))
     except ValueError as error:
-        if "found 'edition'" not in str(error):
+        if "uses an edition" not in str(error):
             raise
         schema = _compile_with_protoc(files, includes)
-    else:
-        for file in schema.file:
-            if file.service and not is_builtin(file):
-                _mark_empty_bodies(file, next(it / file.name for it in includes if (it / file.name).is_file()))
 
     for file in schema.file:
         _drop_implied_json_names(file)
@@ -43,13 +33,21 @@ def _compile_with_protoc(files: list[Path], includes: list[Path]) -> FileDescrip
     if importlib.util.find_spec("grpc_tools") is None:
         raise ValueError("a file with an edition needs protoc: install the package grpcio-tools")
 
+    names = [_native.import_name(file, includes) for file in files]
     with tempfile.NamedTemporaryFile() as output:
         options = ["--include_imports", "--include_source_info", f"-o{output.name}", *(f"-I{it}" for it in includes)]
-        command = [sys.executable, "-m", "grpc_tools.protoc", *options, *map(str, files)]
+        command = [sys.executable, "-m", "grpc_tools.protoc", *options, *names]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode != 0:
             raise ValueError(done.stderr.strip())
-        return FileDescriptorSet.FromString(output.read())
+        schema = FileDescriptorSet.FromString(output.read())
+
+    # What a file imports only for its options is not needed at run time, and may have no module.
+    needed = set(names)
+    for file in reversed(schema.file):
+        if file.name in needed:
+            needed.update(file.dependency)
+    return FileDescriptorSet(file=[file for file in schema.file if file.name in needed])
 
 
 def _declarations(parent: Message, path: tuple[int, ...] = ()) -> Iterator[tuple[tuple[int, ...], Message]]:
@@ -59,18 +57,6 @@ def _declarations(parent: Message, path: tuple[int, ...] = ()) -> Iterator[tuple
             for index, member in enumerate(members):
                 yield (*path, field.number, index), member
                 yield from _declarations(member, (*path, field.number, index))
-
-
-def _mark_empty_bodies(file: FileDescriptorProto, source: Path) -> None:
-    """protoc gives empty options to a method that ends with `{}`."""
-    lines = source.read_bytes().split(b"\n")
-    spans = {tuple(place.path): place.span for place in file.source_code_info.location}
-    for path, method in _declarations(file):
-        if isinstance(method, MethodDescriptorProto):
-            span = spans[path]
-            last_line = lines[span[2] if len(span) == 4 else span[0]]
-            if last_line[: span[-1]].endswith(b"}"):
-                method.options.SetInParent()
 
 
 def _drop_implied_json_names(file: FileDescriptorProto) -> None:

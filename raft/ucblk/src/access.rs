@@ -80,7 +80,12 @@ impl Access {
             }
             _ => None,
         };
-        Ok(Self { token: options.token_file.as_deref().map(read_token).transpose()?, trusts_network: options.trust_network, tls, ..Self::default() })
+        Ok(Self {
+            token: options.token_file.as_deref().map(read_token).transpose()?,
+            trusts_network: options.trust_network,
+            tls,
+            ..Self::default()
+        })
     }
 
     /// The channel to a node.

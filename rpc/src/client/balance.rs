@@ -45,6 +45,6 @@ pub use self::policy::Balance;
 pub(super) use self::policy::Policy;
 pub use self::resolver::{Feed, Resolver, feed, shared_watch, watch};
 pub use self::ring::Hash;
-pub(super) use self::subchannel::{GONE, Picked, Place, Subchannel};
+pub(super) use self::subchannel::{GONE, Picked, Redial, Subchannel};
 pub(super) use self::subchannels::{Search, Subchannels};
 pub(super) use self::wait_queue::{Pick, Sending, Unsent, WaitQueue};

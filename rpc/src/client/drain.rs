@@ -14,7 +14,7 @@ use crate::alarm::Alarm;
 /// Requests sent in one turn. Then the dispatcher writes them, and reads the answers to earlier ones.
 const CALLS_PER_TURN: usize = 64;
 
-/// How long a call that is being awaited waits behind the [place](super::balance::Place) of a refused call that nobody polls.
+/// How long a call that is being awaited waits behind the [place](super::table::Place) of a refused call that nobody polls.
 const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]

@@ -7,7 +7,6 @@ use ucrpc_transport::__private::gate::{Change, Facts, Step};
 use ucrpc_transport::__private::outage::Traffic;
 use ucrpc_transport::__private::{card_reads, peer};
 
-use super::balance::Place;
 use super::connection::Conn;
 use super::send_queue::Lane;
 use super::table::CallTable;
@@ -130,7 +129,7 @@ impl Conn {
         let is_new = calls.contains(id) && !calls.places.contains_key(&id);
         if self.keeps_places && calls.gate.is_closing() && is_new && self.is_ordered() {
             let numbers = calls.place_numbers.get_or_insert_with(|| self.subchannel.queue.numbers_ahead());
-            calls.places.extend(numbers.next().map(|number| (id, Place::new(&self.subchannel, number))));
+            calls.places.extend(numbers.next().map(|number| (id, self.subchannel.place(number))));
         }
     }
 }

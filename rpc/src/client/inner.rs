@@ -11,20 +11,20 @@ use ucrpc_transport::__private::{has_own_keepalive, peer};
 use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 use ucrpc_transport::{__private::check_secrecy, Sender};
 
-use crate::Status;
-
 use super::attempts::Starts;
-use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
+use super::balance::{EndpointSet, Picked, Redial, Subchannel, Subchannels, WaitQueue};
 use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
-use super::retry::{Backoff, Budget, RetryPolicy};
+use super::retry::{Backoff, Budget, RetryOn, RetryPolicy};
 use super::stats::Counters;
+use crate::Status;
 use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
 use crate::shard::ShardedCounter;
+use crate::side::Blocks;
 use crate::streaming::StreamConfig;
-use crate::streams::{Streams, TunnelConfig};
+use crate::streams::{Streams, TunnelConfig, transport_name};
 use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::Limits;
 
@@ -136,7 +136,31 @@ impl ChannelInner {
             self.tunnel.clone(),
         );
         let is_native = connection.info().is_some_and(|info| info.framing.is_none());
-        let conn = Conn::new(self, on, connection, streams, buffers);
+        let conn = Arc::new(Conn {
+            subchannel: on.clone(),
+            channel: Arc::downgrade(self) as Weak<dyn Redial>,
+            sender: connection.sender(),
+            transport: transport_name(connection.transport()),
+            dispatcher: connection.dispatcher(),
+            calls: Default::default(),
+            limits: streams.limits,
+            blocks: Blocks::new(&connection.sender(), streams.sides.clone()),
+            streams,
+            max_message: self.max_message,
+            linger: self.connection.linger,
+            is_ucrpc: is_native.into(),
+            settled: false.into(),
+            retired: false.into(),
+            is_only: self.has_one_connection(),
+            keeps_places: self.sends_in_order() && !matches!(self.retry.on, RetryOn::Never),
+            pause_changes: 0.into(),
+            searched_pause: 0.into(),
+            receive_buffers: buffers,
+            counters: self.counters.clone(),
+        });
+        if !conn.is_only {
+            conn.calls().gate.open();
+        }
 
         let mut outage_rules = self.outage_rules(is_native);
         if !peer(&conn.sender).can_be_cut_off() || matches!(on.endpoint.address, Address::UcxCm(_)) {

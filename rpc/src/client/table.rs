@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 use rustc_hash::FxHashMap;
 use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 
-use super::balance::Place;
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
 use super::send_queue::SendQueue;
@@ -90,6 +89,19 @@ pub(super) struct CallTable {
     pub(super) place_numbers: Option<Range<u64>>,
     /// The attempts that `entered` no longer counts.
     renumbered: u64,
+}
+
+/// Keeps a number in the channel's queue for a call that a stopping server has refused. Only its caller can put the call there, and
+/// later calls wait for that.
+pub(super) struct Place {
+    pub(super) number: u64,
+    pub(super) free: Box<dyn Fn() + Send + Sync>,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        (self.free)();
+    }
 }
 
 /// An attempt that has entered the table.

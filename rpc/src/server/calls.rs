@@ -277,7 +277,7 @@ impl NewCall {
         // Calls wait for their turn only after this, where they count as backlog.
         let now = Instant::now();
         let (call, full) = {
-            let weight = method.weigh(server, &mut context, &message, how)?;
+            let weight = super::decoded::weigh((method.called, method.layout), server, &mut context, &message, how)?;
             let mut call = server.admit(&method, now, deadline, weight.unwrap_or(message.len()), |_| Duration::ZERO)?;
             if weight.is_none() {
                 call.postpone();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::dispatch::Method;
+use super::called::Called;
 use super::shared::ServerInner;
 use super::stats::count;
 use super::workers::Stage;
@@ -23,46 +23,44 @@ const SMALL: u64 = 64 << 10;
 /// A server with workers scans this many records of a request in place, which takes some tens of microseconds.
 const STEPS_IN_PLACE: usize = 4096;
 
-impl Method {
-    /// Returns the bytes that a call needs for its message, which is compressed `how`. `None` means that a worker must find that out,
-    /// so the call must be [postponed](super::dispatch::Admitted::postpone).
-    ///
-    /// # Errors
-    ///
-    /// If the message can never fit.
-    #[inline(always)]
-    pub(super) fn weigh(
-        &self,
-        server: &LocalArc<ServerInner>,
-        context: &mut CallContext,
-        message: &Bytes,
-        how: CompressType,
-    ) -> Result<Option<usize>, Status> {
-        match self.layout {
-            None => Ok(Some(message.len())),
-            Some(layout) => self.weigh_with(layout, server.shared(), context, message, how),
-        }
+/// Returns the bytes that a call needs for its message, which is compressed `how`. `None` means that a worker must find that out,
+/// so the call must be [postponed](super::dispatch::Admitted::postpone).
+///
+/// # Errors
+///
+/// If the message can never fit.
+#[inline(always)]
+pub(super) fn weigh(
+    (called, layout): (Called, Option<&'static RequestLayout>),
+    server: &LocalArc<ServerInner>,
+    context: &mut CallContext,
+    message: &Bytes,
+    how: CompressType,
+) -> Result<Option<usize>, Status> {
+    match layout {
+        None => Ok(Some(message.len())),
+        Some(layout) => weigh_with(called, layout, server.shared(), context, message, how),
     }
+}
 
-    #[inline(never)]
-    fn weigh_with(
-        &self,
-        layout: &'static RequestLayout,
-        server: &Arc<ServerInner>,
-        context: &mut CallContext,
-        message: &Bytes,
-        how: CompressType,
-    ) -> Result<Option<usize>, Status> {
-        if self.called.declared().is_some_and(|method| method.client_streaming) {
-            let server = server.clone();
-            let hold = move || Box::new(Held { server: server.clone(), layout, bytes: 0 }) as Box<dyn Hold>;
-            context.extensions_mut().insert(StreamLimit(Box::new(hold)));
-        }
-        if how != CompressType::None {
-            return Ok(None);
-        }
-        in_place(server, layout, message).map(|memory| charge(server, message, memory)).transpose()
+#[inline(never)]
+fn weigh_with(
+    called: Called,
+    layout: &'static RequestLayout,
+    server: &Arc<ServerInner>,
+    context: &mut CallContext,
+    message: &Bytes,
+    how: CompressType,
+) -> Result<Option<usize>, Status> {
+    if called.declared().is_some_and(|method| method.client_streaming) {
+        let server = server.clone();
+        let hold = move || Box::new(Held { server: server.clone(), layout, bytes: 0 }) as Box<dyn Hold>;
+        context.extensions_mut().insert(StreamLimit(Box::new(hold)));
     }
+    if how != CompressType::None {
+        return Ok(None);
+    }
+    in_place(server, layout, message).map(|memory| charge(server, message, memory)).transpose()
 }
 
 /// Returns the bytes that a queued call needs for its message, after decompression.

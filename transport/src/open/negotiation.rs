@@ -66,7 +66,7 @@ pub(super) enum Stage {
     /// Waiting for the peer's first message: an answer when dialling; a hello, or another protocol, when accepting.
     Greeting,
     /// The accepting side admits only holders of the cluster key, and waits for the client's proof.
-    Demanded(Box<admit::Demanded>),
+    Demanded(Box<Demanded>),
     /// The accepting side has invited the client to shared memory, and waits until it has moved there or declines.
     Invited(Invited),
     /// Both sides have agreed on shared memory, and the accepting side waits for the client's.
@@ -162,6 +162,13 @@ pub(super) struct Agreed {
     pub(super) reason: Option<FallbackReason>,
     /// The dispatcher that begins again with the socket, if it is that of a side connection or needs a UCX worker.
     elsewhere: Option<Arc<dispatcher::Shared>>,
+}
+
+/// The hello that waits for the client's proof.
+pub(super) struct Demanded {
+    hello: crate::proto::hello::ClientHello,
+    bytes: Vec<u8>,
+    expected: crate::proto::auth::KeyProof,
 }
 
 impl Next {

@@ -1,9 +1,8 @@
 //! The steps that `--ci` adds. With the default steps and the lints, they must stay within 60 minutes on two cores.
 
 use super::{
-    Group,
     default::PROGRAMS_UNIT_TESTS,
-    step::{FULL_COUNTS, Long, STEP, Step},
+    step::{FULL_COUNTS, Group, Long, STEP, Step},
 };
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, LIBCLANG,

@@ -90,3 +90,12 @@ mod tests {
         assert_eq!(forms(Long::Runs(&["b"])), [vec!["a"], vec!["b", "c"]]);
     }
 }
+
+/// Steps that belong together. On the command line, its name stands for all of them.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(crate) name: &'static str,
+    /// What its steps check.
+    pub(crate) about: &'static str,
+    pub(crate) steps: &'static [Step],
+}

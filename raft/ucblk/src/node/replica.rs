@@ -161,6 +161,12 @@ impl Replica {
         self.elections.lock().unwrap().review(&self.metrics(), self.raft.config().election_timeout_min)
     }
 
+    /// Notes whether `reason` holds. openraft has one switch for elections, which is on only while no reason holds.
+    pub(super) fn abstain(&self, reason: Abstention, holds: bool) {
+        let mut elections = self.elections.lock().unwrap();
+        self.raft.runtime_config().elect(elections.abstain(reason, holds));
+    }
+
     pub(super) fn name(&self) -> &str {
         &self.volume.home().name
     }

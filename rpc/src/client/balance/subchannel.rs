@@ -29,7 +29,6 @@ use crossbeam_utils::CachePadded;
 use ucrpc_transport::__private::{Retry, gate::Change, route};
 use ucrpc_transport::{__private::Mutex, Address, Observer, Transport};
 
-pub(crate) use self::current::Place;
 use self::reconnect::Reconnect;
 use super::choice::Outcome;
 use super::endpoint::Endpoint;
@@ -55,6 +54,14 @@ pub(crate) trait Connector {
 
     /// The most streams on one connection.
     fn max_streams(&self) -> usize;
+}
+
+/// What a connection needs from its channel when it leaves calls waiting.
+pub(crate) trait Redial: Send + Sync {
+    fn redial(self: Arc<Self>, subchannel: &Arc<Subchannel>);
+
+    /// The pause after a connection that has carried no call.
+    fn pause(&self) -> std::time::Duration;
 }
 
 // With a tag of its own, each call finds `Ready` by comparing one byte.

@@ -41,7 +41,7 @@ pub(crate) enum Sending {
     Done,
 }
 
-/// An unsent call. `None` is the [place](super::Place) of a refused call.
+/// An unsent call. `None` is the [place](crate::client::table::Place) of a refused call.
 type Entry<C> = Option<Arc<dyn Unsent<C>>>;
 
 /// The calls by their numbers. Each map has only those that a walk over it concerns.

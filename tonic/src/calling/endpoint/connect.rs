@@ -117,7 +117,8 @@ impl Endpoint {
 
     /// Returns a channel that has no tunnel for this `reason`. Its calls take the channel from `open`, or fail if they must not.
     pub(super) fn on_grpc(&self, reason: &'static str, open: impl FnOnce() -> grpc::Channel) -> Channel {
-        let refuse = move |_| std::future::ready(Err::<TokioIo<tokio::net::TcpStream>, _>(unmet(reason)));
+        let refuse =
+            move |_| std::future::ready(Err::<TokioIo<tokio::net::TcpStream>, _>(tonic::ConnectError(unmet(reason))));
         let grpc =
             if self.forbids_grpc() { grpc::Channel::new(tower::service_fn(refuse), self.limited()) } else { open() };
         Channel::only_grpc(grpc, reason)

@@ -9,7 +9,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::{Negotiation, Next, Stage, offer::nonce};
+use super::{Demanded, Negotiation, Next, Stage, offer::nonce};
 use crate::{
     Error, ErrorKind, Result,
     open::{
@@ -25,13 +25,6 @@ use crate::{
 
 const NEEDS_KEY: &str = "the server admits only clients with its cluster key: copy ~/.config/ucrpc/key from the server's \
                          host, or name a common file in UCRPC_KEY_FILE on both";
-
-/// The hello that waits for the client's proof.
-pub(in crate::open) struct Demanded {
-    hello: ClientHello,
-    bytes: Vec<u8>,
-    expected: KeyProof,
-}
 
 /// The error for a client that sends no hello. Only the first of the process is a warning, because strangers choose how many there are.
 pub(super) fn refuse_plain() -> Error {

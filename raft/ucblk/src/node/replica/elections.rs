@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use openraft::RaftMetrics;
 
-use super::Replica;
 use crate::types::{LogId, Types};
 
 /// The timeout doubles after so many reviews that have each found a new term. A split vote does not repeat that often.
@@ -35,20 +34,17 @@ pub(in crate::node) enum Abstention {
     Stopping,
 }
 
-impl Replica {
-    /// Notes whether `reason` holds. openraft has one switch for elections, which is on only while no reason holds.
-    pub(in crate::node) fn abstain(&self, reason: Abstention, holds: bool) {
-        let reasons = &mut self.elections.lock().unwrap().abstentions;
-        if holds {
-            reasons.insert(reason);
-        } else {
-            reasons.remove(&reason);
-        }
-        self.raft.runtime_config().elect(reasons.is_empty());
-    }
-}
-
 impl Elections {
+    /// Notes whether `reason` holds. Returns true if none does.
+    pub(super) fn abstain(&mut self, reason: Abstention, holds: bool) -> bool {
+        if holds {
+            self.abstentions.insert(reason);
+        } else {
+            self.abstentions.remove(&reason);
+        }
+        self.abstentions.is_empty()
+    }
+
     /// Returns a longer timeout if one is due.
     pub(super) fn review(&mut self, metrics: &RaftMetrics<Types>, timeout: u64) -> Option<u64> {
         // Each new leader commits an entry.

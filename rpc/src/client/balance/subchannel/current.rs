@@ -9,6 +9,7 @@ use ucrpc_transport::__private::gate::Step;
 
 use super::{Core, State, Subchannel, Upgrade};
 use crate::client::connection::Conn;
+use crate::client::table::Place;
 
 impl Core {
     /// Lets the spare take requests, if no earlier connection holds it up. Returns the current connection.
@@ -56,12 +57,11 @@ impl Subchannel {
     /// Connects for the calls that `conn` has left waiting, because they may not be polled.
     pub(super) fn dial_for_queue(self: &Arc<Self>, conn: &Conn) {
         let (subchannel, weak) = (self.clone(), conn.channel.clone());
-        let dial =
-            move || weak.upgrade().filter(|_| !subchannel.queue.is_empty()).map(|it| subchannel.connect(&it, false));
+        let dial = move || weak.upgrade().filter(|_| !subchannel.queue.is_empty()).map(|it| it.redial(&subchannel));
         match conn.channel.upgrade().filter(|_| conn.calls().admitted() == 0 && !self.queue.is_empty()) {
             // The server may close each connection at once.
             Some(channel) => {
-                let pause = conn.dispatcher.sleep_until(Instant::now() + channel.backoff.delay(1));
+                let pause = conn.dispatcher.sleep_until(Instant::now() + channel.pause());
                 conn.dispatcher.spawn_task(move || async move {
                     pause.await;
                     dial();
@@ -70,25 +70,15 @@ impl Subchannel {
             None => _ = dial(),
         }
     }
-}
 
-/// Keeps a number in the channel's queue for a call that a stopping server has refused. Only its caller can put the call there, and
-/// later calls wait for that.
-pub(crate) struct Place {
-    subchannel: Arc<Subchannel>,
-    pub(crate) number: u64,
-}
-
-impl Place {
-    pub(crate) fn new(subchannel: &Arc<Subchannel>, number: u64) -> Self {
-        subchannel.queue.add_unsent(number, None);
-        Self { subchannel: subchannel.clone(), number }
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.subchannel.queue.free_places(self.number..=self.number);
-        self.subchannel.wake_current();
+    /// Keeps this number in the channel's queue until the result is dropped.
+    pub(in crate::client) fn place(self: &Arc<Self>, number: u64) -> Place {
+        self.queue.add_unsent(number, None);
+        let subchannel = self.clone();
+        let free = move || {
+            subchannel.queue.free_places(number..=number);
+            subchannel.wake_current();
+        };
+        Place { number, free: Box::new(free) }
     }
 }

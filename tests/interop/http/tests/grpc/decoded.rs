@@ -89,14 +89,17 @@ async fn a_request_that_can_never_fit_is_refused_before_it_is_decoded() {
 #[tokio::test]
 async fn handlers_that_keep_their_requests_fill_the_limit_with_their_decoded_size() {
     for is_concurrent in [false, true] {
-        let (server, _, client) = counter(builder().concurrent(is_concurrent).max_running_bytes(5 * MIB)).await;
-        // Each of these has 20 kB on the wire, and takes 2 MB.
-        let table = || kept(empty_rows(10_000));
+        // Each of these has 16 kB on the wire, and takes a hundred times as much. Two fit.
+        let (table, each) = (|| kept(empty_rows(8192)), 8192 * size_of::<Row>() as u64);
+        let (server, _, client) = counter(builder().concurrent(is_concurrent).max_running_bytes(each * 5 / 2)).await;
         let unary = tokio::spawn(client.count(table()).into_future());
-        let upload = tokio::spawn(client.count_all(Streaming::iter([table()].map(Ok))).into_future());
-        PATIENTLY.until("both are kept", || server.stats().running_bytes > 3 * MIB).await;
-        for status in [client.count(table()).await, client.count_all(Streaming::iter([table()].map(Ok))).await] {
-            assert_eq!(status.unwrap_err().code(), Code::ELIMIT);
+        let upload = tokio::spawn(client.count_all(Streaming::iter([Ok(table())])).into_future());
+        PATIENTLY.until("both are kept", || server.stats().running_bytes > each * 3 / 2).await;
+        let status = soon(client.count_all(Streaming::iter([Ok(table())]))).await.unwrap_err();
+        assert_eq!(status.code(), Code::ELIMIT, "{status}");
+        // A concurrent server lets a call wait for its bytes.
+        if !is_concurrent {
+            assert_eq!(client.count(table()).await.unwrap_err().code(), Code::ELIMIT);
         }
         assert_eq!(client.count(empty_rows(100)).await.unwrap().number, 100);
         [unary, upload].iter().for_each(|call| call.abort());

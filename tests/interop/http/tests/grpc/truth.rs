@@ -51,7 +51,8 @@ async fn ucrpc_counts_such_an_upload_as_cancelled() {
     sender.send(note("one")).await.unwrap();
     soon(replies.next()).await.unwrap().unwrap();
     drop(replies);
-    PATIENTLY.until("the call is cancelled", || server.stats().cancelled == 1).await;
+    PATIENTLY.until("the call ends", || server.stats().running == 0).await;
+    assert_eq!(server.stats().cancelled, 1, "{:?}", server.stats());
 }
 
 #[tokio::test]
