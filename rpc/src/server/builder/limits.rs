@@ -68,7 +68,7 @@ impl ServerBuilder {
     /// Limits the length of a decompressed message, in bytes. Default: 64 MiB, the same as brpc's `max_body_size`.
     ///
     /// If strangers can call the service, lower this to what the service needs. Parsing 64 MiB of tiny fields occupies
-    /// the dispatcher for a second, and repeated fields take twelve times their bytes in memory.
+    /// the dispatcher for a second. The memory of the decoded message counts against [`Self::max_running_bytes`].
     ///
     /// If this is more than the default, frames may be as long, so that no other setting is needed. It also limits the
     /// messages of a [`Streaming`](crate::Streaming), in both directions, but never below 16 MiB, which is their default.
