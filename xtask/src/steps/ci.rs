@@ -201,8 +201,8 @@ const PEERS: &[Step] = &[
     },
     Step {
         name: "grpc",
-        about: "gRPC with Python's grpcio, rolling restarts behind nginx, and JSON with curl",
-        needs: &[CURL, GRPCIO, NGINX],
+        about: "gRPC with Python's grpcio, drawn schemas against its protobuf, rolling restarts behind nginx, and JSON with curl",
+        needs: &[CURL, GRPCIO, NGINX, PROTOC],
         lines: &["cargo test --workspace --test grpc --test convert -- --ignored"],
         long: FULL_COUNTS,
         ..STEP

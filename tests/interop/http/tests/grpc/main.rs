@@ -3,6 +3,7 @@
 mod channel;
 mod decoded;
 mod demanding;
+mod drawn;
 mod frames;
 mod grpcio;
 mod http1;
