@@ -235,8 +235,8 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "shuffled-held-calls",
         file: "rpc/src/client/attempts/schedule.rs",
-        from: "self.extended().is_new = self.channel.has_one_connection();",
-        to: "",
+        from: "self.extended.as_ref().is_some_and(|it| it.is_new) && !self.channel.subchannels.is_pooled",
+        to: "false",
         test: "cargo test --workspace --test ordinary -- tcp/held_calls_take",
     },
     Mutation {

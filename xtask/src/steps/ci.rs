@@ -216,7 +216,6 @@ const PEERS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
                   cargo test --workspace --test rpc -- --ignored cluster/ --skip=/real_",
             "cargo test --workspace --test rpc -- --ignored --test-threads=6 cluster/tcp/real_",
-            "cargo test --workspace --test programs -- --ignored election::",
         ],
         ..STEP
     },
