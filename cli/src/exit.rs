@@ -43,7 +43,7 @@ Exit codes:
 
 /// What to do if an address asks for UCX, which does not work.
 pub(crate) const NO_UCX: &str =
-    "ucrpc doctor says what is wrong; auto:// instead of ucx:// falls back to TCP if both sides use it";
+    "ucrpc doctor says what is wrong; auto:// falls back to TCP if both sides use it, and UCRPC_REQUIRE is unset";
 
 /// Why a command failed.
 #[derive(Debug)]

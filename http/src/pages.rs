@@ -145,7 +145,7 @@ fn wrong_method(path: &str, has_json: bool) -> Response<Full<Bytes>> {
     } else if has_json {
         "To call a method, use POST /package.Service/Method, with one slash between the names and none after them.\n"
     } else {
-        "This server takes no calls with JSON. It needs Http::json(true), and the feature json of ucrpc-http.\n"
+        "This server takes no calls with JSON. In Rust, it needs Http::json(true) and the feature json of ucrpc-http.\n"
     };
     let mut response = page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
     response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));

@@ -159,3 +159,44 @@ def test_files_that_protoc_takes_give_modules_that_can_be_imported(text: bytes, 
     (tmp_path / "api/a.proto").symlink_to(tmp_path / "elsewhere.proto")
     run(sys.executable, "-m", "ucrpc.gen", "-Iapi", "a.proto", cwd=tmp_path)
     run(sys.executable, "-c", f"import a_rpc as m; assert {check}", cwd=tmp_path / "api")
+
+
+VOLUMES = """
+syntax = "proto2";
+package v;
+message Range { required uint64 offset = 1; }
+message Write { repeated Range ranges = 1; }
+service Volumes { rpc Echo(Write) returns (Write); }
+"""
+
+WITHOUT_OFFSET = r"""
+import pytest, ucrpc, volumes_rpc as v
+
+class Volumes(v.VolumesBase):
+    def echo(self, request, cx):
+        return request
+
+with ucrpc.Server("tcp://127.0.0.1:0", Volumes()) as server:
+    channel = ucrpc.Channel(server.address)
+    assert channel.call("v.Volumes/Echo", b"\x0a\x02\x08\x00").message == b"\x0a\x02\x08\x00"
+    with pytest.raises(ucrpc.RpcError, match=r"required field ranges\[0\].offset is missing") as refused:
+        channel.call("v.Volumes/Echo", b"\x0a\x00")
+    assert refused.value.code == 1003
+
+lax = ucrpc.Service("v.Volumes")
+
+@lax.raw
+def Echo(message, cx):
+    return b"\x0a\x00"
+
+with ucrpc.Server("tcp://127.0.0.1:0", lax) as server:
+    with pytest.raises(ucrpc.RpcError, match=r"required field ranges\[0\].offset is missing") as refused:
+        v.VolumesClient(server.address).echo(v.Write())
+    assert refused.value.code == 2002
+"""
+
+
+def test_a_missing_required_field_fails_a_request_and_a_response(tmp_path: Path) -> None:
+    (tmp_path / "volumes.proto").write_text(VOLUMES)
+    run(sys.executable, "-m", "ucrpc.gen", "volumes.proto", cwd=tmp_path)
+    run(sys.executable, "-c", WITHOUT_OFFSET, cwd=tmp_path)

@@ -76,7 +76,7 @@ class Audit:
         if has_other_keys and self._text_keys:
             keys = itertools.chain.from_iterable(self._dictionaries(plain))
             if any(_OTHER_KEY.match(f'"{it}":'.encode(errors="replace")) for it in keys):
-                self._refuse("some keys would become strings: annotate them, as in dict[int, Any], or use typed=False")
+                self._refuse("some keys would become strings: annotate them, as in dict[int, Any], or send strings")
 
     def _dictionaries(self, value: Any) -> Iterator[Mapping[Any, Any]]:
         """The dictionaries in a value whose keys arrive as strings."""
@@ -186,7 +186,7 @@ def _everything_in(values: Iterable[Any], enters_models: bool = True) -> Iterato
 def _lost_keys(dictionaries: Iterable[Mapping[Any, Any]]) -> str | None:
     kinds = set(map(type, itertools.chain.from_iterable(dictionaries)))
     if name := min((it.__name__ for it in kinds if not issubclass(it, str)), default=None):
-        return f"keys of the type {name} would become strings: annotate them, as in dict[int, Any], or use typed=False"
+        return f"keys of the type {name} would become strings: annotate them, as in dict[int, Any], or send strings"
     return None
 
 

@@ -1,6 +1,7 @@
 """What the code of `python -m ucrpc.gen` uses. Programs should not use it themselves."""
 
 import dataclasses
+import functools
 import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
@@ -84,9 +85,28 @@ def _serialize(value: object, kind: type[Message]) -> bytes:
 
 def _parse(data: bytes, kind: type[Q], failure: Callable[[str], RpcError]) -> Q:
     try:
-        return kind.FromString(data)
+        value = kind.FromString(data)
+        # protobuf's Python runtime checks required fields only when it serializes.
+        if _may_lack_fields(kind.DESCRIPTOR) and (missing := cast(Any, value).FindInitializationErrors()):
+            raise DecodeError(f"the required field {missing[0]} is missing")
     except (DecodeError, UnicodeError) as error:
         raise failure(f"the message is no valid {kind.DESCRIPTOR.full_name}: {error}") from None
+    return value
+
+
+@functools.cache
+def _may_lack_fields(descriptor: Any) -> bool:
+    """Returns true if a required field is reachable from this message, or could be through an extension."""
+    pending = [descriptor]
+    seen = set(pending)
+    while pending:
+        schema = pending.pop()
+        if schema.is_extendable or any(it.is_required for it in schema.fields):
+            return True
+        inner = {it.message_type for it in schema.fields if it.message_type} - seen
+        seen |= inner
+        pending += inner
+    return False
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

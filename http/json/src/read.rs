@@ -13,7 +13,7 @@ use base64::{
     engine::{DecodePaddingMode, GeneralPurpose, general_purpose::PAD},
 };
 use prost::{Message, encoding::WireType};
-use prost_reflect::{Cardinality, DescriptorPool, DynamicMessage, EnumDescriptor, Kind, MessageDescriptor};
+use prost_reflect::{DescriptorPool, DynamicMessage, EnumDescriptor, Kind, MessageDescriptor};
 use serde::{
     Deserializer,
     de::{MapAccess, Visitor},
@@ -24,7 +24,7 @@ use crate::{
     error::{Error, Place, Step, short},
     numbers,
     records::Record,
-    schema::{Dialect, EMPTY, Field, Form, NULL_VALUE, find_type, is_wrapped},
+    schema::{Dialect, EMPTY, Field, Form, NULL_VALUE, find_type, is_wrapped, require_fields},
 };
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -242,11 +242,7 @@ impl Reader<'_> {
             }
             given.insert(field.number, (field, key.as_str(), *json));
         }
-        let mut required = schema.fields().filter(|field| field.cardinality() == Cardinality::Required);
-        if let Some(field) = required.find(|field| !given.contains_key(&field.number())) {
-            let at = at.then(Step::Field(self.dialect.name(&field)));
-            return Err(Error::new(format_args!("the required field {at} is missing")));
-        }
+        require_fields(schema, self.dialect, at, |number| given.contains_key(&number))?;
         Ok(given)
     }
 

@@ -1,7 +1,11 @@
 //! What both directions need to know about types and fields.
 
 use prost::encoding::WireType;
-use prost_reflect::{DescriptorPool, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
+use prost_reflect::{
+    Cardinality, DescriptorPool, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor,
+};
+
+use crate::error::{Error, Place, Step};
 
 /// The flavour of JSON. Each one reads both spellings of a name, and integers as numbers or as strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,6 +29,18 @@ impl Dialect {
     pub(crate) fn name(self, field: &FieldDescriptor) -> &str {
         if self.is_brpc() { field.name() } else { field.json_name() }
     }
+}
+
+/// Fails unless the message `at` this place `has` the number of each required field.
+pub(crate) fn require_fields(
+    schema: &MessageDescriptor,
+    dialect: Dialect,
+    at: &Place<'_>,
+    has: impl Fn(u32) -> bool,
+) -> Result<(), Error> {
+    let missing = schema.fields().find(|field| field.cardinality() == Cardinality::Required && !has(field.number()));
+    let Some(field) = missing else { return Ok(()) };
+    Err(Error::new(format_args!("the required field {} is missing", at.then(Step::Field(dialect.name(&field))))))
 }
 
 /// A field or an extension.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::{
     error::{Error, Place, Step, short},
     records::{Record, records},
-    schema::{Dialect, Field, Form, NULL_VALUE, find_type, is_wrapped},
+    schema::{Dialect, Field, Form, NULL_VALUE, find_type, is_wrapped, require_fields},
 };
 
 /// How deep objects and lists may be nested. prost decodes 100 levels of messages, and each may be in a list.
@@ -248,6 +248,7 @@ impl Writer<'_> {
 
     fn fields(&mut self, message: &[&[u8]], schema: &MessageDescriptor, at: &Place<'_>) -> Result<(), Error> {
         let (mut fields, has_defaults) = (index(message, schema, at)?, self.dialect == Dialect::Tool);
+        require_fields(schema, self.dialect, at, |number| fields.contains_key(&number))?;
         if has_defaults {
             let plain = schema.fields().filter(|field| !crate::schema::has_presence(field));
             plain.for_each(|field| _ = fields.entry(field.number()).or_default());

@@ -201,6 +201,13 @@ fn an_any_may_have_a_type_of_another_schema() {
 }
 
 #[test]
+fn a_message_without_a_required_field_is_not_written() {
+    let mut message = DynamicMessage::new(ALL.clone());
+    message.get_field_by_name_mut("old");
+    assert_eq!(to_json(&message.encode_to_vec(), Tool).unwrap_err(), "the required field old.id is missing");
+}
+
+#[test]
 fn a_message_that_contains_itself_too_often_is_refused() {
     let wrap = |inner: Vec<u8>, _| [&b"\x8a\x01"[..], &prost_length(inner.len()), &inner].concat();
     assert!(to_json(&(0..100).fold(Vec::new(), wrap), Tool).is_ok());
