@@ -10,6 +10,9 @@ use crate::settings::Settings;
 
 pub(crate) const FOR_EVER: Duration = Duration::MAX;
 
+/// The default of `max_attempts`.
+const ATTEMPTS: usize = 4;
+
 /// By how much an event may miss its time.
 pub(crate) const SLACK: Duration = Duration::from_millis(10);
 
@@ -74,7 +77,12 @@ impl History {
     }
 
     pub(crate) fn has(&self, wanted: Harm, during: &Range<Duration>) -> bool {
-        self.harms.iter().any(|(harm, time)| *harm == wanted && time.start <= during.end && during.start <= time.end)
+        self.count(wanted, during) > 0
+    }
+
+    fn count(&self, wanted: Harm, during: &Range<Duration>) -> usize {
+        let overlaps = |time: &Range<Duration>| time.start <= during.end && during.start <= time.end;
+        self.harms.iter().filter(|(harm, time)| *harm == wanted && overlaps(time)).count()
     }
 
     fn may_break(&self, during: &Range<Duration>) -> bool {
@@ -108,7 +116,7 @@ impl History {
         let require = |holds: bool, rule: &str| assert!(holds, "guarantee {rule}: call {number}, {call:?}");
         let (may_break, is_stopped) = (self.may_break(&call.during), self.has(Harm::Stop, &call.during));
         let may_repeat = call.is_repeatable && settings.has_retries && (may_break || is_stopped);
-        require(runs <= if may_repeat { 4 } else { 1 }, "2: a handler has run too often");
+        require(runs <= if may_repeat { ATTEMPTS } else { 1 }, "2: a handler has run too often");
 
         let status = match &call.end {
             None => return,
@@ -118,11 +126,14 @@ impl History {
         require(runs == 0 || !status.did_not_run(), "2: an error denies that the handler has run");
         let has_cause = match status.code() {
             Code::ERPCTIMEDOUT | Code::ELIMIT if call.is_hasty => true,
+            // A break fails its calls at once.
+            Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
             // Such a refusal is repeated, unless the policy forbids that, or a later call may have run.
             Code::ELOGOFF if is_stopped && self.may_be_passed(&call.during, settings) => runs == 0,
             Code::ELOGOFF if is_stopped => {
-                !settings.has_retries || call.is_stream || settings.max_concurrency.is_some()
+                let is_worn_out = self.count(Harm::Stop, &call.during) >= ATTEMPTS;
+                !settings.has_retries || call.is_stream || settings.max_concurrency.is_some() || is_worn_out
             }
             _ => false,
         };

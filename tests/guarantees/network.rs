@@ -6,6 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
 use crate::clock;
+use crate::settings::time;
 
 /// How many reads a direction holds.
 const PACKETS: usize = 4;
@@ -18,6 +19,7 @@ pub(crate) struct Network {
     /// The port to which new connections go.
     pub(crate) server: u16,
     pairs: Vec<Pair>,
+    refuses: bool,
 }
 
 /// A connection.
@@ -44,7 +46,7 @@ impl Default for Network {
     fn default() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        Self { listener, server: 0, pairs: Vec::new() }
+        Self { listener, server: 0, pairs: Vec::new(), refuses: false }
     }
 }
 
@@ -54,12 +56,25 @@ impl Network {
         self.listener.local_addr().unwrap().port()
     }
 
+    /// Closes the next connection before its handshake, as a server does that is still starting.
+    pub(crate) fn refuse(&mut self) {
+        self.refuses = true;
+    }
+
     fn choose(&self, is_side: bool) -> Option<usize> {
         fastrand::choice(Vec::from_iter((0..self.pairs.len()).filter(|at| self.pairs[*at].is_side == Some(is_side))))
     }
 
+    /// Drops what is under way. Each end learns of that at a time of its own.
     pub(crate) fn cut(&mut self, is_side: bool) -> bool {
-        self.choose(is_side).map(|at| self.pairs.remove(at)).is_some()
+        let Some(at) = self.choose(is_side) else { return false };
+        let pair = &mut self.pairs[at];
+        pair.is_stalled = false;
+        for way in &mut pair.ways {
+            let packets = [(clock::now() + time(16), Vec::new())].into();
+            *way = Way { packets, has_ended: true, ..Way::default() };
+        }
+        true
     }
 
     /// Holds back one direction.
@@ -88,6 +103,9 @@ impl Network {
     /// Moves what is due, and returns how long there is nothing to do.
     pub(crate) fn step(&mut self) -> Duration {
         if let Ok((client, _)) = self.listener.accept() {
+            if std::mem::take(&mut self.refuses) {
+                return Duration::ZERO;
+            }
             let sockets = [client, TcpStream::connect(("127.0.0.1", self.server)).unwrap()];
             sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
             let way = || Way { delay: Duration::from_micros(100 << fastrand::u32(..7)), ..Way::default() };

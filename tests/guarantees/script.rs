@@ -111,15 +111,15 @@ impl Script {
     }
 
     fn call(self: &Rc<Self>, up: usize, down: usize, wait: Duration) {
-        let is_repeatable = one_in(5);
-        let (number, timeout) = self.begin(false, is_repeatable);
+        let repeatable = one_in(2).then(|| one_in(3));
+        let (number, timeout) = self.begin(false, repeatable == Some(true));
         let request = EchoRequest::from(Order { call: number, answer: down, wait, log: None });
         let mut call = self.client.echo(request.clone()).timeout(timeout);
         if up > 0 {
             call = call.attachment(self.world.witness.attachment(number, up));
         }
-        if is_repeatable {
-            call = call.repeatable(true);
+        if let Some(repeatable) = repeatable {
+            call = call.repeatable(repeatable);
         }
         let buffer = (down > 0 && fastrand::bool()).then(|| self.region.try_alloc(down).ok()).flatten();
         let place = buffer.as_ref().map(|buffer| buffer.as_ptr());
@@ -140,6 +140,8 @@ impl Script {
     fn download(self: &Rc<Self>) {
         let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
         let call = self.client.list(Order { call: number, answer: count, ..Order::default() }.into()).timeout(timeout);
+        // The mark must have no effect on a stream.
+        let call = call.repeatable(fastrand::bool());
         self.follow(number, timeout, async move {
             let mut all = call.await?;
             for at in 0..=count {
@@ -158,7 +160,7 @@ impl Script {
             logs.len() - 1
         };
         let opening = self.client.echo(Order { call, log: Some(number), ..Order::default() }.into());
-        let opened = opening.open_stream(StreamConfig::default()).await;
+        let opened = opening.repeatable(fastrand::bool()).open_stream(StreamConfig::default()).await;
         self.end(call, timeout, Some(opened.as_ref().map(drop).map_err(Status::clone)));
         Some(Writer { stream: opened.ok()?.1, number, calls: call + 1 })
     }
@@ -211,6 +213,10 @@ impl Script {
         let held = network.held_until().max(world.paused_until.get()).saturating_sub(clock::now());
         let note = |harm, lasts: Duration| world.witness.history().note(harm, lasts.saturating_add(held));
         match act {
+            Act::Refuse => {
+                network.refuse();
+                note(Harm::Break, FOR_EVER);
+            }
             Act::CutMain if network.cut(false) => note(Harm::Break, RECOVERY),
             Act::CutSide if network.cut(true) && !is_quiet => note(Harm::Break, RECOVERY),
             Act::DelayMain if held.is_zero() => _ = network.hold(false, time(16)),
@@ -281,8 +287,11 @@ impl Script {
     async fn recover(self: &Rc<Self>) {
         let settings = &self.world.settings;
         let is_stalled = self.world.network.borrow().has_stalled();
-        // A new token frees a channel from a stalled connection, unless it waits through outages.
-        if is_stalled && settings.outage_timeout.is_none() {
+        // A new token frees a channel from a stalled connection, unless it waits through outages. On `auto://`, that takes heartbeats,
+        // which a connection lacks if its handshake was reset.
+        let may_lack_heartbeats =
+            settings.has_handshake && self.world.witness.history().has(Harm::Break, &(Duration::ZERO..FOR_EVER));
+        if is_stalled && settings.outage_timeout.is_none() && !may_lack_heartbeats {
             self.renew_token(STEPS);
         } else if is_stalled {
             self.world.network.borrow_mut().cut_stalled();

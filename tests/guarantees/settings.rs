@@ -25,6 +25,8 @@ pub(crate) enum Act {
     Kill,
     /// The server does not run for a while.
     Pause,
+    /// The next connection is closed before its handshake.
+    Refuse,
     CutMain,
     CutSide,
     /// One direction of a socket is late, but too briefly for anybody to call it silent.
@@ -51,6 +53,7 @@ pub(crate) struct Settings {
     pub(crate) first_backoff: Duration,
     pub(crate) outage_timeout: Option<Duration>,
     pub(crate) max_age: Option<Duration>,
+    pub(crate) max_age_grace: Option<Duration>,
     pub(crate) max_concurrency: Option<usize>,
     pub(crate) has_short_timeouts: bool,
     pub(crate) has_short_send_queue: bool,
@@ -69,24 +72,31 @@ pub(crate) fn time(most_bits: u32) -> Duration {
 impl Settings {
     pub(crate) fn draw() -> Self {
         use Act::*;
-        let (has_handshake, is_concurrent) = (!one_in(4), one_in(4));
+        let (has_handshake, is_concurrent) = (!one_in(4), one_in(3));
 
         let mut acts = vec![Small, Put, Get, Burst, Download, Write, Close, Cancel, Token, DelayMain, Sleep];
         acts.retain(|_| !one_in(3));
         acts.extend(fastrand::choice([Small, Put, Burst]));
         // A fault excuses errors, so most seeds have few of them.
-        acts.extend([CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)));
+        acts.extend(
+            [Refuse, CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)),
+        );
+        // Only a concurrent server has side connections for calls.
+        acts.extend([CutSide, HoldSide].into_iter().filter(|_| is_concurrent && one_in(3)));
         // These would bring a concurrent server's workers into play, which run in real time.
-        acts.extend([Slow, Slow, Restart, Restart, Kill].into_iter().filter(|_| !is_concurrent && one_in(4)));
+        acts.extend([Slow, Slow, Restart, Restart, Kill].into_iter().filter(|_| !is_concurrent && one_in(3)));
+
+        let max_age = one_in(3).then(|| Duration::from_millis(40) + time(20));
 
         Self {
             has_handshake,
             has_faster: has_handshake && one_in(3),
             is_concurrent,
             has_retries: !one_in(3),
-            first_backoff: time(17),
+            first_backoff: time(20).max(time(20)),
             outage_timeout: one_in(3).then_some(Duration::from_secs(30)),
-            max_age: one_in(3).then(|| Duration::from_millis(40) + time(20)),
+            max_age,
+            max_age_grace: (max_age.is_some() && one_in(3)).then(|| Duration::from_millis(40) + time(17)),
             max_concurrency: (acts.contains(&Slow) && one_in(2)).then(|| fastrand::usize(2..6)),
             has_short_timeouts: fastrand::bool(),
             has_short_send_queue: fastrand::bool(),

@@ -10,7 +10,7 @@ use ucrpc::transport::{ConnectionConfig, ListenConfig, spawn_local};
 use ucrpc::{Backoff, BudgetConfig, Channel, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server};
 
 use crate::clock;
-use crate::history::SLACK;
+use crate::history::{FOR_EVER, Harm, SLACK};
 use crate::network::Network;
 use crate::script::{REGION, Script};
 use crate::service::{Handler, Witness};
@@ -49,6 +49,9 @@ pub(crate) fn simulate(seed: u64) {
     }
     world.network.borrow_mut().server = port;
     fastrand::seed(!seed);
+    if world.settings.max_age_grace.is_some() {
+        world.witness.history().note(Harm::Break, FOR_EVER);
+    }
 
     let script = Script::new(world.clone(), world.client());
     std::mem::forget(script.clone());
@@ -100,6 +103,8 @@ impl World {
         server =
             server.concurrent(settings.is_concurrent).transport(ListenConfig::default().connection(self.connection()));
         server = settings.max_age.into_iter().fold(server, |server, age| server.max_connection_age(age));
+        server =
+            settings.max_age_grace.into_iter().fold(server, |server, grace| server.max_connection_age_grace(grace));
         server = settings.max_concurrency.into_iter().fold(server, |server, most| server.max_concurrency(most));
         let server = server.listen("auto://127.0.0.1:0").start().unwrap();
         let port = server.address().host_port().unwrap().port;
