@@ -45,7 +45,7 @@ impl Conn {
             has_byte_streams,
             has_senders: true,
             has_waiting_call: queue.is_pooled || !queue.is_empty(),
-            has_handshake: self.sender.info().is_some_and(|info| info.framing.is_none()),
+            has_handshake: self.is_interim || self.sender.info().is_some_and(|info| info.framing.is_none()),
             is_silent: peer(&self.sender).is_paused(),
             has_outage_timeout: calls.outage.covers_calls(),
         }

@@ -125,6 +125,7 @@ impl ChannelInner {
         on: &Arc<Subchannel>,
         connection: &Connection,
         buffers: Arc<ReceiveBuffers>,
+        is_interim: bool,
     ) -> Arc<Conn> {
         let sides = self.sides(on, connection, &buffers);
         let streams = Streams::new(
@@ -152,6 +153,7 @@ impl ChannelInner {
             settled: false.into(),
             retired: false.into(),
             is_only: self.has_one_connection(),
+            is_interim,
             keeps_places: self.sends_in_order() && !matches!(self.retry.on, RetryOn::Never),
             pause_changes: 0.into(),
             searched_pause: 0.into(),

@@ -38,6 +38,7 @@ pub struct Facts {
     pub has_senders: bool,
     /// A call waits in the channel's queue.
     pub has_waiting_call: bool,
+    /// A handshake, or the question that replaces a failed one, has shown that the server is ucrpc.
     pub has_handshake: bool,
     /// The server is paused or cut off.
     pub is_silent: bool,
