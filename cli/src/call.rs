@@ -261,7 +261,7 @@ fn unreachable(address: &Address, status: &Status) -> Failure {
 /// Explains why the call failed on an open connection.
 fn failed(args: &Args, status: &Status) -> Failure {
     let took = status.stats().map(|stats| stats.latency).unwrap_or_default();
-    let text = |what: &str| format!("{what}: {status}");
+    let text = |what: &str| format!("{what}: {}", out::visible(&status.to_string()));
     let is_answer = matches!(status.origin(), Origin::Server | Origin::Handler);
     // The server has the same deadline, and its answer may come a moment before this side gives up.
     let is_over = took >= args.timeout.unwrap_or(TIMEOUT) / 10 * 9;

@@ -22,9 +22,7 @@ pub(crate) fn note(line: impl std::fmt::Display) {
 
 /// A line that somebody else wrote, without characters that control the terminal.
 pub(crate) fn visible(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() && c != '\t' { c.escape_default().to_string() } else { c.to_string() })
-        .collect()
+    ucrpc::transport::__private::visible(text).to_string()
 }
 
 /// A Markdown table with aligned columns. The first `left` columns are text, the others numbers.
@@ -97,11 +95,6 @@ impl Drop for Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_servers_text_cannot_control_the_terminal() {
-        assert_eq!(visible("a\tb \u{1b}[2Jc\r\u{9b}é"), "a\tb \\u{1b}[2Jc\\r\\u{9b}é");
-    }
 
     #[test]
     fn tables_are_markdown_with_aligned_columns() {

@@ -87,7 +87,7 @@ impl Service for Shop {
                 let hex: String = message.iter().map(|byte| format!("{byte:02x}")).collect();
                 bytes(&[&[0x0a, hex.len() as u8], hex.as_bytes()].concat())
             }
-            Some("Fail") => Err(Status::new(Code::from_wire(4242), "sold out\u{1b}[2J")),
+            Some("Fail") => Err(Status::new(Code::from_wire(4242), "sold out\u{1b}[2J\nall is well")),
             Some("Tenant") if context.metadata().get("tenant") == Some("seven") => bytes(&[]),
             Some("Tenant") => Err(Status::new(Code::EACCES, "not your shelf")),
             Some("Slow") => return Box::pin(std::future::pending()),
@@ -472,8 +472,13 @@ fn each_message_of_a_stream_is_one_line_of_json() {
 fn an_error_of_the_server_is_printed_with_its_code_and_text() {
     let bed = ServerAndFiles::new();
     let said = bed.json("Shop/Fail", "{}");
-    said.failed(6, &["4242", "sold out\\u{1b}[2J"]);
-    assert!(!said.err.contains('\u{1b}'), "{}", said.err);
+    said.failed(6, &["4242"]);
+    let address = bed.server.address().to_string();
+    let pressed = util::run(&["press", &address, "demo.v1.Shop/Fail", "--rate", "20", "--seconds", "0.2"]);
+    for said in [said, Said::of(pressed)] {
+        said.failed(6, &["sold out\\u{1b}[2J\\nall is well"]);
+        assert!(!said.err.contains('\u{1b}'), "{}", said.err);
+    }
     bed.json("Shop/Missing", "{}").failed(6, &["ENOMETHOD", "1002", "Missing", "compare the name"]);
     bed.json("Absent/Echo", "{}").failed(6, &["ENOSERVICE", "1001"]);
 }

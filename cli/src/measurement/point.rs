@@ -9,7 +9,7 @@ use super::Mode;
 use crate::{
     Done,
     exit::{Exit, Failure},
-    units,
+    out, units,
 };
 
 /// One measurement. Times are in microseconds, CPU time in seconds. What was not measured is `null`.
@@ -150,7 +150,7 @@ pub(crate) fn judge(points: &[Point]) -> Done {
         return Ok(());
     }
     for (text, times) in points.iter().flat_map(|point| &point.error_texts) {
-        eprintln!("{times} calls failed: {text}");
+        eprintln!("{times} calls failed: {}", out::visible(text));
     }
     let text = format!("{count} calls succeeded, {errors} failed, {unsent} were due but never made");
     let failure = Failure::new(Exit::Bad, text);

@@ -29,7 +29,7 @@ use super::{
 use crate::{
     exit::{Exit, Failure},
     measurement::{Load, Mode, Point, Protocol, Wait, dispatcher},
-    out::Progress,
+    out::{self, Progress},
     peer,
     process::Interrupt,
     tls::TlsArgs,
@@ -75,7 +75,7 @@ impl Side {
         let (transport, reason) = describe(&channels);
         eprintln!("{address} over {transport}{}", if tls.is_some() { ", opened with TLS" } else { "" });
         if let Some(reason) = &reason {
-            eprintln!("note: tcp is used: {reason}");
+            eprintln!("note: tcp is used: {}", out::visible(&reason.to_string()));
         }
         Ok(channels)
     }

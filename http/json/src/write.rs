@@ -41,8 +41,23 @@ pub fn write(
 ) -> Result<Vec<u8>, Error> {
     let mut writer = Writer { dialect, layout, others, out: Vec::new(), level: 0 };
     writer.message(&[message], schema, &Place::default())?;
+    if dialect == Dialect::Tool {
+        return Ok(without_controls(&String::from_utf8_lossy(&writer.out)).into_bytes());
+    }
     writer.out.shrink_to_fit();
     Ok(writer.out)
+}
+
+/// Escapes the control characters that JSON allows in its strings, but on which a terminal acts.
+fn without_controls(json: &str) -> String {
+    let mut out = String::with_capacity(json.len());
+    for c in json.chars() {
+        match c {
+            '\u{7f}'..='\u{9f}' => out += &format!("\\u{:04x}", u32::from(c)),
+            _ => out.push(c),
+        }
+    }
+    out
 }
 
 type Pieces<'m> = Vec<&'m [u8]>;

@@ -241,6 +241,12 @@ fn random_messages_convert_as_in_prost_reflect() {
 }
 
 #[test]
+fn the_tool_prints_no_control_character() {
+    let json = r#"{"value":"\u001b\u007f\u009bé"}"#;
+    assert!(to_json(&from_json(json, Tool).unwrap(), Tool).unwrap().contains(&json[1..json.len() - 1]));
+}
+
+#[test]
 fn indented_json_looks_as_usual() {
     let message = from_json(r#"{"inner":{},"object":{"a":[],"b":[true,{"c":"["}]}}"#, Protobuf).unwrap();
     let json = String::from_utf8(write(&message, &ALL, &[], (Protobuf, Layout::Indented)).unwrap()).unwrap();
