@@ -102,6 +102,12 @@ async fn reasons() {
         assert!(status.code() == Code::ERDMA && status.message().contains(words) && status.did_not_run(), "{status}");
     }
 
+    let (_server, address) = serve(&[("SCHEME", "tcp")]);
+    let waiting = open(Channel::builder(address.replace("tcp:", "auto:")).wait_for_ready(true));
+    let times_out = async || waiting.echo(request("")).timeout(Duration::from_millis(200)).await.expect_err("no rdma");
+    let has_reason = async || times_out().await.message().contains("rdma is required, but");
+    Wait::up_to(PATIENCE).asking("a call that waits for a connection names the reason", has_reason).await;
+
     // A server of brpc closes a connection that begins with a hello. Other channels then ask it again in its own protocol.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let client = open(Channel::builder(listener.local_addr().expect("bound")));

@@ -269,6 +269,10 @@ impl ChannelInner {
     /// Ends the text of a timeout with what the channel is waiting for: a connection that is opening, or a leader.
     #[cold]
     pub(super) fn while_opening(&self) -> String {
+        let only = self.subchannels.all.first().filter(|_| self.wait_for_ready);
+        if let Some(cause) = only.and_then(|only| only.snapshot().cause) {
+            return format!("; before: {cause}");
+        }
         if let Some(step) = self.of_subchannels(Subchannel::opening_step).first() {
             return format!(", while {step}");
         }
