@@ -289,7 +289,7 @@ fn failed(args: &Args, status: &Status) -> Failure {
             let name = code.name().map_or_else(String::new, |name| format!("{name} "));
             let failure = Failure::new(
                 Exit::Bad,
-                format!("the server returned {name}({}): {}", code.to_wire(), status.message()),
+                format!("the server returned {name}({}): {}", code.to_wire(), out::visible(status.message())),
             );
             match code {
                 Code::ENOSERVICE | Code::ENOMETHOD => failure.hint("compare the name with the server's .proto file"),
