@@ -200,3 +200,10 @@ def test_a_missing_required_field_fails_a_request_and_a_response(tmp_path: Path)
     (tmp_path / "volumes.proto").write_text(VOLUMES)
     run(sys.executable, "-m", "ucrpc.gen", "volumes.proto", cwd=tmp_path)
     run(sys.executable, "-c", WITHOUT_OFFSET, cwd=tmp_path)
+
+
+def test_a_file_of_protobufs_folder_that_its_package_lacks_is_embedded(tmp_path: Path) -> None:
+    (tmp_path / "google/protobuf").mkdir(parents=True)
+    (tmp_path / "google/protobuf/extra.proto").write_text('syntax = "proto3"; message M { string name = 1; }')
+    run(sys.executable, "-m", "ucrpc.gen", "-I.", "google/protobuf/extra.proto", "-o", "extra_rpc.py", cwd=tmp_path)
+    run(sys.executable, "-c", "import extra_rpc; assert extra_rpc.M(name='a').name == 'a'", cwd=tmp_path)

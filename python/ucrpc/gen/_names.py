@@ -1,6 +1,7 @@
 """The Python names of what `.proto` files declare, and their comments."""
 
 import collections
+import importlib.resources
 import keyword
 import re
 from collections.abc import Container, Iterable, Sequence
@@ -10,7 +11,9 @@ from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto
 
 def is_builtin(file: FileDescriptorProto) -> bool:
     """Returns true if the package protobuf has a module for this file."""
-    return file.name.startswith("google/protobuf/")
+    below = file.name.removeprefix("google/protobuf/")
+    module = importlib.resources.files("google.protobuf") / (below.removesuffix(".proto") + "_pb2.py")
+    return below != file.name and module.is_file()
 
 
 def builtin_module(file: FileDescriptorProto) -> str:
