@@ -79,11 +79,11 @@ impl Survey {
         // UCX pairs the ports of two workers in the order of libibverbs, which is that in which the kernel has registered the devices.
         if let Some(listed) = listed() {
             let place = |port: &UsablePort| listed.iter().position(|device| device == device_of(&port.address.name));
+            if ports.iter().all(|port| place(port).is_none()) {
+                return Err(FallbackReason::NoDevice(verbs::no_provider(device_of(&ports[0].address.name)).into()));
+            }
             ports.retain(|port| place(port).is_some());
             ports.sort_by_key(place);
-            if ports.is_empty() {
-                return Err(FallbackReason::NoDevice(verbs::no_provider(device_of(names[0])).into()));
-            }
         }
 
         let dormant = states.permitted(root, devices)?.into_iter().filter(|name| !names.contains(name));
