@@ -183,8 +183,11 @@ fn host_port(text: &str) -> Result<HostPort, Error> {
         }
         None => {
             let (host, port) = text.rsplit_once(':').ok_or_else(|| bad("no port"))?;
-            if host.contains(':') {
-                return Err(bad("an IPv6 address without brackets"));
+            // An IPv6 address has at least two colons of its own. One more is a part of MVAPICH's or braft's notation.
+            match host.matches(':').count() {
+                0 => {}
+                1 if !text.contains("::") => return Err(bad(&format!("the extra part {}", quoted(port)))),
+                _ => return Err(bad("an IPv6 address without brackets")),
             }
             (host, port)
         }
@@ -299,6 +302,8 @@ mod tests {
             ("h", "no port"),
             ("tcp://h:70000", "bad port"),
             ("tcp://::1:80", "without brackets"),
+            ("tcp://::1", "without brackets"),
+            ("10.0.0.2:8:mlx5_0", "the extra part \"mlx5_0\""),
             ("tcp://[::1]", "no port after"),
             ("tcp://[nope]:1", "bad IPv6"),
             ("tcp://[nope%eth0]:1", "bad IPv6"),
