@@ -191,7 +191,7 @@ fn gated() -> EchoRequest {
     EchoRequest { sleep_ms: UNTIL_OPEN, ..EchoRequest::default() }
 }
 
-/// Long messages take a side connection, which stays.
+/// Long messages take a side connection. It is replaced if an end sends before it has noticed that the outage is over.
 async fn a_stream_survives(bed: Bed, len: usize) {
     let (server, _, address) = bed.serve(Server::builder().concurrent(true));
     let mut chat = Chat::open(&bed.client(Channel::builder(address))).await;
@@ -210,7 +210,9 @@ async fn a_stream_survives(bed: Bed, len: usize) {
         chat.echo(len).await.unwrap();
         sleep(Duration::from_millis(200)).await;
     }
-    assert_eq!((bed.sockets.load(SeqCst), server.stats().side_connections), (sockets, u64::from(len > 100_000)));
+    let sides = usize::from(len > 100_000);
+    assert_eq!(server.stats().side_connections, sides as u64);
+    assert!(bed.sockets.load(SeqCst) <= sockets + sides, "the outage has caused a trial of more flows");
 }
 
 /// A call that was abandoned in good times does not matter.
