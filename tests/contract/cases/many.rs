@@ -97,8 +97,7 @@ fn many_at_once(bed: &Bed) {
     bed.rest();
     // Only the first count includes the listener's descriptor.
     let expected = Holdings { descriptors: before.descriptors - usize::from(bed.backend.has_socket()), ..before };
-    let after = settle(expected);
-    assert_eq!(after.threads, before.threads);
+    settle(expected);
 }
 
 fn raise_descriptor_limit() {
