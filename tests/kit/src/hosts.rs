@@ -370,6 +370,15 @@ pub fn plant_connectx(root: &Path, host: u8, ports: &[Port]) {
         for interface in fs::read_dir(device.join("ports/1/gid_attrs/ndevs")).into_iter().flatten() {
             fs::write(interface.expect("an entry").path(), "lo\n").expect("a file");
         }
+
+        // UCX finds a card's PCI function two levels above the real folder of the device.
+        let function = fs::canonicalize(device.join("device")).expect("a pci function");
+        let real = function.join("infiniband").join(device.file_name().expect("a name"));
+        fs::create_dir(function.join("infiniband")).expect("a folder");
+        fs::rename(&device, &real).expect("a device");
+        symlink(&real, &device).expect("a link");
+        fs::remove_file(real.join("device")).expect("a link");
+        symlink(function, real.join("device")).expect("a link");
     }
 }
 
