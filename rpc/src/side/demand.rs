@@ -160,20 +160,16 @@ impl Demand {
         let Progress { delivered, backlog, round_trip, .. } = flows.main.sample(main);
         let (open, busy) = (set.open_count().max(1), usize::from(backlog >= BACKLOG));
         let mut sample = Sample { open, busy, delivered, backlog, round_trip, is_changing: is_cut_off };
-        let mut advances = busy > 0 && delivered > 0;
         for side in set.sides_mut() {
             let Progress { delivered, backlog, .. } = side.socket.meter.sample(&side.socket.connection.sender());
             sample.busy += usize::from(backlog >= BACKLOG);
             sample.delivered += delivered;
             sample.backlog += backlog;
-            advances |= backlog >= BACKLOG && delivered > 0;
             sample.is_changing |= backlog >= BACKLOG && !takes_frames(side);
         }
 
         if sample.busy > 0 {
             self.idleness.postpone(now);
-            // A capped flow is slow, but never stands still. One that does waits for TCP's backoff after an outage, or for its reader.
-            sample.is_changing |= !advances;
         }
 
         // A stream waits for its fence before it takes the new flows.
