@@ -25,8 +25,8 @@ const CASES: [(&str, fn()); 8] = [
     ("partition_keys_are_named", partitions),
 ];
 
-/// Who chooses the ports.
-const CHOOSERS: [Variables<'_>; 2] = [&[], &[("UCRPC_RAILS", "ucx")]];
+/// Who chooses the ports. UCX would ask the real kernel for a route to each planted address.
+const CHOOSERS: [Variables<'_>; 2] = [&[], &[("UCRPC_RAILS", "ucx"), ("UCX_IB_ROCE_REACHABILITY_MODE", "all")]];
 
 pub fn trials() -> Vec<Trial> {
     // The system's UCX is too old for some of the settings.
@@ -179,7 +179,9 @@ fn functions() {
         assert!(connected.connect().starts_with("ucx (rc_mlx5"));
 
         let opened = fs::read_to_string(list).expect("a file");
-        let is_foreign_state = |line: &str| line.contains("/vf") && line.ends_with("/state");
+        // A dispatcher asks all ports once, when it starts UCX.
+        let is_foreign_state =
+            |line: &str| line.contains("/vf") && line.ends_with("/state") && !line.starts_with("ucrpc-ucx-start");
         assert!(
             (1..20 * OTHERS).contains(&opened.lines().count()) && !opened.lines().any(is_foreign_state),
             "{opened}"

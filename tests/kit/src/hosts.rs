@@ -370,6 +370,11 @@ pub fn plant_connectx(root: &Path, host: u8, ports: &[Port]) {
         for interface in fs::read_dir(device.join("ports/1/gid_attrs/ndevs")).into_iter().flatten() {
             fs::write(interface.expect("an entry").path(), "lo\n").expect("a file");
         }
+        // A real table of GIDs goes on with empty entries.
+        let gids = (0..16).filter(|_| matches!(port.link, Link::Roce { .. }));
+        for entry in gids.map(|at| device.join(format!("ports/1/gids/{at}"))).filter(|entry| !entry.exists()) {
+            fs::write(entry, ["0000"; 8].join(":") + "\n").expect("a file");
+        }
 
         // UCX finds a card's PCI function two levels above the real folder of the device.
         let function = fs::canonicalize(device.join("device")).expect("a pci function");
