@@ -52,6 +52,7 @@ pub fn trials() -> Vec<Trial> {
 pub async fn run(name: &str) {
     crate::late::limit_locked_memory(Some(1024));
     match name {
+        "serve" => serve_on_one_dispatcher().await,
         "full" => connect_with_a_full_card().await,
         _ if name.starts_with(FULL_CARD) => full_card().await,
         _ if name.starts_with(LOST_ACCEPT) => lost_accept().await,
@@ -75,6 +76,13 @@ fn serve(on: &Dispatcher) -> Server {
     let server = server.transport(ListenConfig::default().connection(store::connection(PATIENCE / 2)));
     let scheme = std::env::var("SCHEME").unwrap_or_else(|_| "auto".to_owned());
     server.listen(format!("{scheme}://127.0.0.1:0")).start().expect("a server")
+}
+
+/// A second dispatcher would keep a worker with queue pairs of its own.
+async fn serve_on_one_dispatcher() {
+    let server = serve(&dispatcher());
+    println!("listening on {}", server.address());
+    tokio::task::spawn_blocking(child::parent_line).await.expect("no panic");
 }
 
 /// Makes one connection, and returns whether it has opened.
@@ -198,7 +206,7 @@ async fn killed() {
 /// gets a new endpoint depends on a race, so there are several servers.
 async fn paused() {
     set_close_timeout(CLOSE_TIMEOUT);
-    let (on, mut servers) = (dispatcher(), [(); 4].map(|()| Peer::start("store", "serve")));
+    let (on, mut servers) = (dispatcher(), [(); 4].map(|()| Peer::start("leftovers", "serve")));
     let (addresses, pids) = (servers.each_mut().map(Peer::read_address), servers.each_ref().map(Peer::pid));
     let mut lasting = Vec::new();
     for address in &addresses {
