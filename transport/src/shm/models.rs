@@ -182,9 +182,16 @@ fn one_bell_is_enough_for_a_batch() {
     model(2, || transfer::<true>(3, 2));
 }
 
+/// loom aborts while it unwinds from a deadlock, so the model runs in a child process.
 #[cfg(loom)]
 #[test]
-#[should_panic(expected = "deadlock")]
 fn the_model_catches_sides_that_look_without_a_fence() {
-    model(3, || transfer::<false>(2, 1));
+    const INSIDE: &str = "UCRPC_TEST_DEADLOCK";
+    if std::env::var_os(INSIDE).is_some() {
+        return model(3, || transfer::<false>(2, 1));
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().expect("this program"));
+    let output = child.args(["look_without_a_fence", "--nocapture"]).env(INSIDE, "1").output().expect("it starts");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("deadlock; threads"), "{errors}");
 }
