@@ -434,7 +434,9 @@ def test_a_fault_of_the_device_fails_one_call(fault, transport, size, monkeypatc
             assert_nothing_writes(engine.state["w"])
 
             patch.setattr(engine, "state", {"w": torch.ones(N)})
-            for call in (lambda: remote.load({"w": own}), channel.bind(remote.weights, into={"w": own})):
+            # After a failed load, the service refuses other calls until one has succeeded.
+            remote.load({"w": torch.ones(N)})
+            for call in (channel.bind(remote.weights, into={"w": own}), lambda: remote.load({"w": own})):
                 with pytest.raises(RuntimeError, match="planted"):
                     call()
             assert_nothing_writes(own)
