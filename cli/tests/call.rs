@@ -476,7 +476,7 @@ fn an_error_of_the_server_is_printed_with_its_code_and_text() {
     let address = bed.server.address().to_string();
     let pressed = util::run(&["press", &address, "demo.v1.Shop/Fail", "--rate", "20", "--seconds", "0.2"]);
     for said in [said, Said::of(pressed)] {
-        said.failed(6, &["sold out\\u{1b}[2J\\nall is well"]);
+        assert!(said.code == Some(6) && said.err.contains("sold out\\u{1b}[2J\\nall is well"), "{}", said.err);
         assert!(!said.err.contains('\u{1b}'), "{}", said.err);
     }
     bed.json("Shop/Missing", "{}").failed(6, &["ENOMETHOD", "1002", "Missing", "compare the name"]);
