@@ -1,5 +1,6 @@
 #!/bin/bash
 # xtask/scripts/fabric.sh UCRPC [CASE...]: checks `ucrpc fabric` over TCP, between hosts that are namespaces. It needs root and jq.
+#   sound    three hosts that share only the cluster key pass
 #   faults   one slow and one cut host among 64 are found within two minutes
 #   mpirun   it runs under Open MPI (openmpi-bin)
 #   srun     it runs under Slurm (slurmctld, slurmd, slurm-client, munge)
@@ -54,13 +55,23 @@ expect() { # JQ_CONDITION
 }
 three_sound_hosts='.findings == [] and [.hosts[].name] == ["node1", "node2", "node3"] and all(.rails[0].ports[]; .figures.gbit_s > 0)'
 
-case_faults() {
-    hosts 64
-    for n in {1..64}; do
+agents() { # COUNT
+    local n
+    hosts "$1"
+    for ((n = 1; n <= $1; n++)); do
         read -r _ < <(/run/on "node$n" "exec '$ucrpc' fabric --agent")
         echo "node$n:7472" >>/run/agents
     done
+}
 
+case_sound() {
+    agents 3
+    "${fabric[@]}" file:///run/agents --slow-factor inf --time 50ms --timeout 60 >"$report.json" || [ $? = 6 ]
+    expect "$three_sound_hosts"
+}
+
+case_faults() {
+    agents 64
     tc qdisc add dev port17 root tbf rate 3mbit burst 32k limit 8m
     # The coordinator still reaches this host, so only the trials can find it.
     ip -n node42 route add blackhole 10.90.0.0/25

@@ -5,7 +5,7 @@ use super::{
     step::{FULL_COUNTS, Group, Long, STEP, Step},
 };
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, LIBCLANG,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPROUTE, JQ, LIBCLANG,
     MDBOOK, NAMESPACES, NEW_VERBS_UCX, NEWEST_PYTHON, NFTABLES, NGINX, PIP, PROMETHEUS, PROTOC, RCLONE, REDIS, ROOT,
     SHELLCHECK, TORCH, UCX, UCX_HEADERS, UCX_UTILS, VENV, VERBS_HEADERS, VERBS_UCX,
 };
@@ -75,12 +75,13 @@ const HOSTS: &[Step] = &[
     Step {
         name: "netns",
         about: "several hosts and cut links, in network namespaces",
-        needs: &[UCX, PIP, IPROUTE, NFTABLES, NAMESPACES],
+        needs: &[UCX, PIP, IPROUTE, NFTABLES, JQ, NAMESPACES],
         lines: &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
             "cargo test --workspace --test lost_host -- --ignored --test-threads=5",
             "cargo test --workspace --test doctor -- --ignored --skip=card::",
+            "unshare --map-root-user bash xtask/scripts/fabric.sh target/debug/ucrpc sound",
         ],
         long: FULL_COUNTS,
         ..STEP
