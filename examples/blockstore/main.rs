@@ -14,6 +14,9 @@
 //! blockstore list
 //! blockstore watch
 //! ```
+//!
+//! The example has no TLS, so tokens travel in the clear. Servers and clients send them only to a network that you name,
+//! for example with `export UCRPC_TRUST=10.1.0.0/16`.
 
 mod disk;
 mod service;
