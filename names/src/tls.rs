@@ -62,7 +62,8 @@ pub(crate) struct Secure {
 
 impl Secure {
     pub(crate) fn new(name: &mut Name) -> Result<Self, ResolveError> {
-        let trusts_network = name.take("trust_network").is_some_and(|value| value != "false");
+        let trusts_network = name.take("trust_network").map_or(Ok(false), |value| value.parse::<bool>());
+        let trusts_network = trusts_network.map_err(|_| ResolveError::new("trust_network must be true or false"))?;
         let inherited = inherited_token().filter(|_| name.kind == Kind::Consul);
         let guards_secrets = !trusts_network && name.secrets().chain(inherited).any(|secret| !secret.is_empty());
         Ok(Self { tls: settings(name)?, guards_secrets, scheme: name.kind.scheme() })
@@ -157,7 +158,16 @@ mod tests {
             check(name, "127.0.0.1:1").unwrap();
         }
         check("etcd://me:sesame@host/a?trust_network=true", "192.0.2.1:1").unwrap();
+        check("etcd://me:sesame@host/a?trust_network=false", "192.0.2.1:1").unwrap_err();
         check("etcd://host/a", "192.0.2.1:1").unwrap();
+    }
+
+    #[test]
+    fn trust_network_takes_only_true_or_false() {
+        for value in ["no", "0", "False", ""] {
+            let error = crate::cluster(format!("etcd://me:sesame@127.0.0.1:1/a?trust_network={value}")).unwrap_err();
+            assert!(error.to_string().contains("must be true or false"), "{value}: {error}");
+        }
     }
 
     #[test]
