@@ -50,9 +50,10 @@ fn with<'a, M: Message + Default>(records: impl IntoIterator<Item = &'a [u8]>) -
 
 /// Returns true if the field with these `records` is a list, or a map that keeps all of them.
 fn keeps_all<M: Message + Default>(number: u32, records: &[Record<'_>]) -> bool {
-    let first = records[0];
-    let [once, twice] = [1, 2].map(|count| with::<M>(std::iter::repeat_n(first.whole, count)).encoded_len());
-    if twice > once && twice - once >= first.value_len {
+    let all = records.iter().map(|record| record.whole);
+    let once = with::<M>(all.clone()).encoded_len();
+    let twice = with::<M>(all.clone().chain(all)).encoded_len();
+    if twice > once && twice - once >= records.iter().map(|record| record.value_len).sum() {
         return true;
     }
 
@@ -147,6 +148,15 @@ mod tests {
         let parts = [part(&["", "a"], &[1], &[("x", 1)]), part(&[], &[], &[]), part(&["a"], &[1, 2], &[("y", 2)])];
         assert_eq!(merged(parts).unwrap(), part(&["", "a", "a"], &[1, 1, 2], &[("x", 1), ("y", 2)]));
         assert_eq!(merged([part(&[], &[], &[]), part(&[], &[], &[("x", 1)])]).unwrap(), part(&[], &[], &[("x", 1)]));
+    }
+
+    #[test]
+    fn a_nested_list_in_the_first_part_hides_no_value_of_later_parts() {
+        let inner = |count| Answer { count, keys: vec!["a".into()], ..Answer::default() };
+        let part = |count| with(|it| it.inner = Some(Box::new(inner(count))));
+        let status = merged([0, 10, 20].map(part)).unwrap_err();
+        assert!(status.message().contains("field 6,"), "{status}");
+        assert_eq!(merged([0, 0, 0].map(part)).unwrap().inner.unwrap().keys, ["a"; 3]);
     }
 
     #[test]
