@@ -183,7 +183,8 @@ impl Script {
                 assert!(has_cause, "guarantee 4: nothing has caused the end of a stream: {result:?}");
                 return None;
             }
-            // A call beside an open stream lets a forced change go ahead, and the stream's later messages then keep no order.
+            // After a new token or `max_age`, a call makes the channel reconnect although the stream is still open.
+            // The manual promises no order for that stream's later messages, so they are not checked.
             let may_be_forced = self.world.settings.max_age.is_some() || has(Harm::Token);
             if !may_be_forced || history.calls.len() == writer.calls {
                 self.follows.set(Some((writer.number, sent + 1)));

@@ -21,7 +21,7 @@ pub(crate) enum Act {
     Token,
     /// The server stops gracefully, and its successor already listens.
     Restart,
-    /// The same without a grace period.
+    /// The server stops at once, and its successor already listens.
     Kill,
     /// The server does not run for a while.
     Pause,
@@ -31,7 +31,7 @@ pub(crate) enum Act {
     CutSide,
     /// One direction of a socket is late, but too briefly for anybody to call it silent.
     DelayMain,
-    /// The same for up to seconds.
+    /// One direction of a socket is held back for up to several seconds.
     HoldMain,
     HoldSide,
     /// A main connection stalls for good inside the proxy.

@@ -133,7 +133,9 @@ pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
     }
 }
 
-/// How many more bytes fit beside a response's headers or trailers. The first time that the process has too many, this logs it.
+/// Returns how much of the size limit for headers or trailers `metadata` leaves free.
+///
+/// Returns `None` if it exceeds the limit, and logs a warning about that once per process.
 pub(super) fn room_beside(metadata: &HeaderMap) -> Option<usize> {
     static WARNED: AtomicBool = AtomicBool::new(false);
     let bytes = headers::size(metadata);

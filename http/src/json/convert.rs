@@ -60,7 +60,7 @@ impl Schemas {
 #[derive(Message)]
 #[prost(prost_path = "prost_reflect::prost")]
 struct Embedded {
-    /// The same files, in a form that prost-reflect reads.
+    /// A serialized `FileDescriptorSet` with the files rewritten so that prost-reflect accepts them.
     #[prost(bytes = "bytes", optional, tag = "2047")]
     for_json: Option<Bytes>,
 }

@@ -30,7 +30,9 @@ pub trait StreamCaller: RawCaller {
         requests: Option<RawRequests>,
     ) -> StreamingCall<(RawResponse, Streaming<Bytes>)>;
 
-    /// Does the same as [`Self::call_for_one`], and decodes the response. A channel reports the call's end only after that.
+    /// Makes the call with [`Self::call_for_one`] and decodes its response.
+    ///
+    /// A channel decodes before it tells its interceptors the result, so that they see a decoding error.
     #[doc(hidden)]
     fn decode_one<T: Message + Default + 'static>(
         &self,
@@ -41,7 +43,9 @@ pub trait StreamCaller: RawCaller {
         Box::pin(async move { decode_response(started.await?) })
     }
 
-    /// Does the same as [`Self::call_for_many`], and decodes the replies. A channel reports a bad one as the call's end.
+    /// Makes the call with [`Self::call_for_many`] and decodes its replies.
+    ///
+    /// If a reply cannot be decoded, a channel gives its interceptors that error as the call's result.
     #[doc(hidden)]
     fn decode_many<T: Message + Default + 'static>(
         &self,

@@ -93,7 +93,7 @@ pub(crate) fn check(table: &[Rules], index: usize, mut message: &[u8]) -> Result
 
 struct Missing {
     path: String,
-    /// The field is there, but its enum does not declare this number.
+    /// The field's value, if it counts as missing only because its enum does not declare that value.
     unknown: Option<i32>,
 }
 
