@@ -98,7 +98,8 @@ fn the_tools_call_each_other_over_shared_memory() {
 #[test]
 #[ignore = "needs the released tool: cargo xtask test released"]
 fn the_tools_call_each_other_over_tls() {
-    let (folder, authority) = (tempfile::tempdir().expect("a folder"), certs::Authority::new("ca"));
+    let folder = tempfile::tempdir().expect("a folder");
+    let authority = certs::Authority::new("ca");
     let [certificate, key] = authority.issue(&[]).write(folder.path(), "tls");
     let options = &["--tls-ca", &authority.write(folder.path()), "--tls-cert", &certificate, "--tls-key", &key];
     for (scheme, transport) in [("tcp", "tcp"), ("auto", "shared memory")] {

@@ -148,14 +148,18 @@ fn reaches(port: u16, server: &TcpListener) -> bool {
 
 #[test]
 fn only_holders_of_the_cluster_key_pass_an_entrance_for_tunnels() {
-    let (server, ours, other) = (TcpListener::bind("127.0.0.1:0").unwrap(), key("1"), key("2"));
-    let (service, no_key) = (format!("tcp://{}", server.local_addr().unwrap()), tempfile::tempdir().unwrap());
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let ours = key("1");
+    let other = key("2");
+    let service = format!("tcp://{}", server.local_addr().unwrap());
+    let no_key = tempfile::tempdir().unwrap();
     for scheme in ["auto", "ucx"] {
         let (_far, middle) = tunnel(&format!("{scheme}://127.0.0.1:0"), &service);
         let near = || command("tcp://127.0.0.1:0", &format!("{scheme}://127.0.0.1:{middle}"));
         assert!(!reaches(middle, &server), "{scheme}: a plain client");
 
-        let (mut wrong, mut lacking) = (near(), near());
+        let mut wrong = near();
+        let mut lacking = near();
         for near in [wrong.env("UCRPC_KEY_FILE", other.path()), lacking.env("XDG_CONFIG_HOME", no_key.path())] {
             let (mut near, port) = started(near.stderr(Stdio::piped()));
             assert!(!reaches(port, &server), "{scheme}");

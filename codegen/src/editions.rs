@@ -15,7 +15,8 @@ use crate::walk::{self, At};
 pub(crate) fn spell_out(file: &mut FileDescriptorProto, declared: &[u8]) -> Result<Vec<String>, DecodeError> {
     let of_file = OfFile::decode(declared)?;
     let chosen = of_file.options.and_then(|options| options.features).unwrap_or_default();
-    let (package, mut closed) = (At::package(file).name, Vec::new());
+    let package = At::package(file).name;
+    let mut closed = Vec::new();
     file.syntax = Some("proto3".to_owned());
     spell_out_fields(&mut file.extension, &of_file.extension, chosen, &[]);
     note_closed(&package, &file.enum_type, &of_file.enum_type, chosen, &mut closed);

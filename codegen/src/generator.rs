@@ -55,7 +55,9 @@ macro_rules! put {
 const ALLOW: &str = "    #![allow(unused_imports, unused_variables, unused_mut, dead_code, missing_docs, unreachable_pub, clippy::all)]";
 
 fn write_client(service: &Service, buf: &mut String) {
-    let (name, module, full) = (&service.name, module_name(&service.name), full_name(service));
+    let name = &service.name;
+    let module = module_name(&service.name);
+    let full = full_name(service);
     put!(buf, "/// Client of the service `{full}`.");
     put!(buf, "pub mod {module}_client {{");
     put!(buf, "{ALLOW}");
@@ -131,7 +133,9 @@ fn write_call(full: &str, method: &Method, buf: &mut String) {
 }
 
 fn write_server(service: &Service, files: Option<&[File]>, layouts: &[Option<String>], buf: &mut String) {
-    let (name, module, full) = (&service.name, module_name(&service.name), full_name(service));
+    let name = &service.name;
+    let module = module_name(&service.name);
+    let full = full_name(service);
     put!(buf, "/// Server side of the service `{full}`.");
     put!(buf, "pub mod {module}_server {{");
     put!(buf, "{ALLOW}");

@@ -31,7 +31,8 @@ impl Graph {
             for (at, message) in walk::messages(file) {
                 let mut proto = DescriptorProto { nested_type: Vec::new(), enum_type: Vec::new(), ..message.clone() };
                 proto.field.sort_by_key(FieldDescriptorProto::number);
-                let (package, is_proto3) = (file.package().to_owned(), file.syntax() == "proto3");
+                let package = file.package().to_owned();
+                let is_proto3 = file.syntax() == "proto3";
                 messages.insert(at.name, Node { proto, package, is_proto3 });
             }
         }
@@ -50,7 +51,8 @@ impl Graph {
 
     /// The messages for which `has` is true, and all that can contain one of those.
     pub(crate) fn containers(&self, has: impl Fn(&str, &FieldDescriptorProto) -> bool) -> HashSet<String> {
-        let (mut users, mut open) = (HashMap::<&str, Vec<&str>>::new(), Vec::new());
+        let mut users = HashMap::<&str, Vec<&str>>::new();
+        let mut open = Vec::new();
         for (name, node) in &self.messages {
             node.proto.field.iter().for_each(|field| users.entry(field.type_name()).or_default().push(name));
             if node.proto.field.iter().any(|field| has(name, field)) {
@@ -68,7 +70,8 @@ impl Graph {
 
     /// Returns true if `message` would contain itself through `field`, so that the field needs a `Box`.
     pub(crate) fn is_recursive(&self, message: &str, field: &FieldDescriptorProto) -> bool {
-        let (mut open, mut seen) = (vec![field], HashSet::new());
+        let mut open = vec![field];
+        let mut seen = HashSet::new();
         while let Some(field) = open.pop() {
             if is_message(field) && field.label() != Label::Repeated && seen.insert(field.type_name()) {
                 open.extend(self.fields(field.type_name()));

@@ -90,7 +90,8 @@ impl Layouts {
         if let Some(size) = self.sizes.get(name) {
             return *size;
         }
-        let (mut size, mut oneofs) = (0_u32, BTreeMap::<i32, u32>::new());
+        let mut size = 0_u32;
+        let mut oneofs = BTreeMap::<i32, u32>::new();
         for field in graph.fields(name) {
             let inline = self.inline(graph, name, field);
             match walk::oneof_of(field) {

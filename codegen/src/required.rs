@@ -46,9 +46,11 @@ impl Checks {
             return;
         }
         let rules = format!("__RULES_{}", package.replace('.', "_").to_uppercase());
-        let (mut out, mut table) = (String::new(), Table::default());
+        let mut out = String::new();
+        let mut table = Table::default();
         // The modules around the current line, and what follows the current struct.
-        let (mut modules, mut after) = (Vec::new(), None);
+        let mut modules = Vec::new();
+        let mut after = None;
         for line in code.split_inclusive('\n') {
             out.push_str(line);
             let item = line.trim_start_matches(' ');

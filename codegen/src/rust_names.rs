@@ -115,7 +115,8 @@ impl<'a> Paths<'a> {
         let Some((first, its_file)) = self.0.insert(format!("{scope}::{name}"), (at.clone(), file)) else {
             return Ok(());
         };
-        let (first, second) = (first.describe(its_file), at.describe(file));
+        let first = first.describe(its_file);
+        let second = at.describe(file);
         Err(invalid(format!("{first} and {second} would both be called {name} in Rust: rename one of them")))
     }
 }
@@ -154,7 +155,8 @@ impl Naming<'_> {
         file: &'a FileDescriptorProto,
         paths: &mut Paths<'a>,
     ) -> io::Result<()> {
-        let (name, mut numbers) = (camel(one.name()), HashSet::new());
+        let name = camel(one.name());
+        let mut numbers = HashSet::new();
         paths.take(&outside(at), &name, at.clone(), file)?;
         // An alias gets no variant.
         for (index, value) in one.value.iter().enumerate().filter(|(_, value)| numbers.insert(value.number())) {

@@ -18,9 +18,11 @@ pub(crate) fn check(file: &FileDescriptorProto) -> Result<(), String> {
         let mut names = HashMap::new();
         let fields = message.field.iter().enumerate();
         for (index, field) in fields.filter(|(_, field)| file.syntax() == "proto3" || field.json_name.is_some()) {
-            let (name, this) = (json_name(field), at.inner(field.name(), number::FIELD, index));
+            let name = json_name(field);
+            let this = at.inner(field.name(), number::FIELD, index);
             if let Some(first) = names.insert(name.clone(), this.clone()) {
-                let (first, this) = (first.describe(file), this.describe(file));
+                let first = first.describe(file);
+                let this = this.describe(file);
                 return Err(format!("{first} and {this} both have the JSON name {name}: give one of them a json_name"));
             }
         }

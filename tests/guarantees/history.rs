@@ -114,7 +114,8 @@ impl History {
 
     fn check_call(&self, number: usize, call: &Call, runs: usize, settings: &Settings) {
         let require = |holds: bool, rule: &str| assert!(holds, "guarantee {rule}: call {number}, {call:?}");
-        let (may_break, is_stopped) = (self.may_break(&call.during), self.has(Harm::Stop, &call.during));
+        let may_break = self.may_break(&call.during);
+        let is_stopped = self.has(Harm::Stop, &call.during);
         let may_repeat = call.is_repeatable && settings.has_retries && (may_break || is_stopped);
         require(runs <= if may_repeat { ATTEMPTS } else { 1 }, "2: a handler has run too often");
 

@@ -75,7 +75,8 @@ impl Script {
     /// Writes down the start of a call, and returns its number and its timeout.
     fn begin(&self, is_stream: bool, is_repeatable: bool) -> (usize, Duration) {
         let is_hasty = self.world.settings.has_short_timeouts && !is_stream && one_in(4);
-        let (during, follows) = (clock::now()..FOR_EVER, self.follows.get());
+        let during = clock::now()..FOR_EVER;
+        let follows = self.follows.get();
         let calls = &mut self.world.witness.history().calls;
         calls.push(Call { during, is_stream, is_repeatable, is_hasty, end: None, follows });
         (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
@@ -83,7 +84,8 @@ impl Script {
 
     fn end(&self, number: usize, timeout: Duration, end: Option<Result<(), Status>>) {
         let call = &mut self.world.witness.history().calls[number];
-        (call.during.end, call.end) = (clock::now(), end);
+        call.during.end = clock::now();
+        call.end = end;
         let is_late = call.during.end > call.during.start + timeout + SLACK;
         assert!(!is_late, "guarantee 5: call {number} has outlived its deadline, {call:?}");
     }
@@ -209,7 +211,8 @@ impl Script {
 
     /// `is_quiet` says that no message has been under way for a while.
     fn disturb(&self, act: Act, is_quiet: bool) {
-        let (world, mut network) = (&self.world, self.world.network.borrow_mut());
+        let world = &self.world;
+        let mut network = self.world.network.borrow_mut();
         // A client learns of a fault only when its socket's bytes flow again.
         let held = network.held_until().max(world.paused_until.get()).saturating_sub(clock::now());
         let note = |harm, lasts: Duration| world.witness.history().note(harm, lasts.saturating_add(held));
@@ -243,7 +246,8 @@ impl Script {
     }
 
     pub(crate) async fn run(self: Rc<Self>) {
-        let (mut writer, mut is_quiet) = (None, true);
+        let mut writer = None;
+        let mut is_quiet = true;
         for step in 0..STEPS {
             let act = *fastrand::choice(&self.world.settings.acts).unwrap();
             println!("{:?} {act:?}, next call {}", clock::now(), self.world.witness.history().calls.len());

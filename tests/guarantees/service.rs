@@ -125,7 +125,8 @@ impl Echo for Handler {
     async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
         clock::advance(TICK);
         let Some(order) = Order::of(&request) else { return Ok(EchoResponse::default()) };
-        let (witness, _running) = (self.0.clone(), self.0.held.clone());
+        let witness = self.0.clone();
+        let _running = self.0.held.clone();
         witness.begin(order);
         let attachment = cx.take_attachment();
         assert!(attachment == content(order.call, attachment.len()), "guarantee 1: a wrong request");

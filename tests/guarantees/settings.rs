@@ -72,7 +72,8 @@ pub(crate) fn time(most_bits: u32) -> Duration {
 impl Settings {
     pub(crate) fn draw() -> Self {
         use Act::*;
-        let (has_handshake, is_concurrent) = (!one_in(4), one_in(3));
+        let has_handshake = !one_in(4);
+        let is_concurrent = one_in(3);
 
         let mut acts = vec![Small, Put, Get, Burst, Download, Write, Close, Cancel, Token, DelayMain, Sleep];
         acts.retain(|_| !one_in(3));

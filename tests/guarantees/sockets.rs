@@ -53,7 +53,8 @@ unsafe fn with_address(call: c_long, fd: c_int, out: *mut sockaddr, len: *mut so
         // SAFETY: the arguments are the caller's.
         return unsafe { syscall(call, fd, out, len, flags) };
     }
-    let (mut found, mut found_len) = (name(1), size_of::<sockaddr_un>() as socklen_t);
+    let mut found = name(1);
+    let mut found_len = size_of::<sockaddr_un>() as socklen_t;
     // SAFETY: `found` has room for `found_len` bytes.
     let result = unsafe { syscall(call, fd, &raw mut found, &raw mut found_len, flags) };
     let sin_port = u16::from_ne_bytes([found.sun_path[1] as u8, found.sun_path[2] as u8]);

@@ -98,7 +98,8 @@ impl World {
 
     /// Starts a server, stops the former one, and returns the new port.
     pub(crate) fn restart(self: &Rc<Self>, is_graceful: bool) -> u16 {
-        let (settings, on) = (&self.settings, self.servers.handle());
+        let settings = &self.settings;
+        let on = self.servers.handle();
         let mut server = Server::builder().on(on.clone()).service(EchoServer::new(Handler(self.witness.clone(), on)));
         server =
             server.concurrent(settings.is_concurrent).transport(ListenConfig::default().connection(self.connection()));
@@ -128,7 +129,8 @@ impl World {
     /// A concurrent server's methods begin on its workers, and run in place after some quick calls. The clock stands still meanwhile.
     fn leave_workers(&self, port: u16) {
         let channel = Channel::builder(format!("tcp://127.0.0.1:{port}")).on(self.clients.handle());
-        let (client, is_done) = (EchoClient::new(channel.connect_lazy().unwrap()), Rc::new(Cell::new(false)));
+        let client = EchoClient::new(channel.connect_lazy().unwrap());
+        let is_done = Rc::new(Cell::new(false));
         let done = is_done.clone();
         let calling = async move {
             for _ in 0..20 {

@@ -43,7 +43,8 @@ struct Reads(mpsc::UnboundedSender<Result<Vec<usize>, Status>>);
 
 impl Echo for Reads {
     async fn echo(&self, cx: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
-        let (stream, report) = (StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?, self.0.clone());
+        let stream = StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?;
+        let report = self.0.clone();
         tokio::spawn(async move { report.send(stream.map_ok(|message| message.len()).try_collect().await) });
         Ok(EchoResponse::default())
     }

@@ -76,7 +76,8 @@ fn echo_server(bed: &Bed) -> Server {
 }
 
 fn an_interceptor_sees_each_call_end_once(bed: &Bed) {
-    let (server, log) = (echo_server(bed), Log::default());
+    let server = echo_server(bed);
+    let log = Log::default();
     let client =
         EchoClient::new(bed.channel(&server).interceptor(log.clone()).interceptor(Panics).connect_lazy().unwrap());
 
@@ -106,7 +107,8 @@ impl ClientInterceptor for PanicsIn {
 }
 
 fn a_panic_of_one_interceptor_fails_the_call_and_the_others_see_that(bed: &Bed) {
-    let (server, log) = (echo_server(bed), Log::default());
+    let server = echo_server(bed);
+    let log = Log::default();
     for method in ["request", "response"] {
         let channel = bed.channel(&server).interceptor(log.clone()).interceptor(PanicsIn(method));
         let client = EchoClient::new(channel.connect_lazy().unwrap());
@@ -123,7 +125,8 @@ fn an_interceptor_and_the_counter_see_a_response_that_cannot_be_decoded(bed: &Be
     fn call<Req, Resp>(channel: &Channel, method: &'static str, request: Req) -> Call<Channel, Req, Resp> {
         Call::new(channel.clone(), MethodName::from_static("ucrpc.example.Echo", method), request)
     }
-    let (server, log) = (echo_server(bed), Log::default());
+    let server = echo_server(bed);
+    let log = Log::default();
     let channel = bed.channel(&server).interceptor(log.clone()).connect_lazy().unwrap();
     let ended = |status: Status, seen: &str, failed: u64| {
         assert_eq!((status.code(), log.take().as_str(), channel.stats().failed), (Code::ERESPONSE, seen, failed));
@@ -148,7 +151,8 @@ fn read_all(mut replies: Streaming<EchoResponse>) {
 }
 
 fn an_interceptor_and_the_counter_see_how_each_typed_stream_ends(bed: &Bed) {
-    let (server, log) = (echo_server(bed), Log::default());
+    let server = echo_server(bed);
+    let log = Log::default();
     let channel = bed.channel(&server).interceptor(log.clone()).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     let ended = |seen: &str, failed: u64| assert_eq!((log.take().as_str(), channel.stats().failed), (seen, failed));

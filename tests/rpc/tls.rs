@@ -201,7 +201,9 @@ fn tls_handshakes_that_stall_are_ended(bed: &Bed) {
 }
 
 fn tls_ends_a_connection_whose_authority_was_removed(bed: &Bed) {
-    let (folder, ours, theirs) = (tempfile::tempdir().unwrap(), Authority::new("ours"), Authority::new("theirs"));
+    let folder = tempfile::tempdir().unwrap();
+    let ours = Authority::new("ours");
+    let theirs = Authority::new("theirs");
     let own = ours.issue(&["127.0.0.1"]);
     let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust(theirs.write(folder.path())).unwrap();
     let server = bed.serve(server(&tls.trust_rdma(true)).reauthenticate(Duration::from_millis(20)));

@@ -206,8 +206,10 @@ async fn killed() {
 /// gets a new endpoint depends on a race, so there are several servers.
 async fn paused() {
     set_close_timeout(CLOSE_TIMEOUT);
-    let (on, mut servers) = (dispatcher(), [(); 4].map(|()| Peer::start("leftovers", "serve")));
-    let (addresses, pids) = (servers.each_mut().map(Peer::read_address), servers.each_ref().map(Peer::pid));
+    let on = dispatcher();
+    let mut servers = [(); 4].map(|()| Peer::start("leftovers", "serve"));
+    let addresses = servers.each_mut().map(Peer::read_address);
+    let pids = servers.each_ref().map(Peer::pid);
     let mut lasting = Vec::new();
     for address in &addresses {
         lasting.push(connect(address, &on).await);

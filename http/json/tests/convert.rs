@@ -179,7 +179,8 @@ fn a_server_refuses_exactly_the_values_that_are_too_deep_for_prost() {
             let json = format!(r#"{{"value":{}1{}}}"#, open.repeat(levels), close.repeat(levels));
             // Generated code counts a map's entry as a level, unlike `DynamicMessage`.
             let bytes = from_json(&json, Tool).unwrap();
-            let (mut record, mut value) = (&bytes[..], prost_reflect::prost_types::Value::default());
+            let mut record = &bytes[..];
+            let mut value = prost_reflect::prost_types::Value::default();
             let (_, wire) = prost::encoding::decode_key(&mut record).unwrap();
             let decoded = prost::encoding::message::merge(wire, &mut value, &mut record, Default::default());
             assert_eq!(decoded.is_ok(), levels == most, "{json}");

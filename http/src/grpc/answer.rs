@@ -42,7 +42,8 @@ fn accepts_gzip(request: &HeaderMap) -> bool {
 
 impl<'a> Answer<'a> {
     pub(super) fn new(out: Responder, request: &HeaderMap, calls: &'a Calls) -> Self {
-        let (accepts_gzip, has_strict_keys) = (accepts_gzip(request), keys::is_strict(request));
+        let accepts_gzip = accepts_gzip(request);
+        let has_strict_keys = keys::is_strict(request);
         Self { out, calls, accepts_gzip, has_strict_keys, is_gzip: false, trailers: HeaderMap::new() }
     }
 

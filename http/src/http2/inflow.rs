@@ -51,7 +51,9 @@ impl Inflows {
     }
 
     pub(crate) fn add(&self, stream: RecvStream) -> Inflow {
-        let (backlog, reader, is_request) = (VecDeque::new(), Waker::noop().clone(), self.calls.is_some());
+        let backlog = VecDeque::new();
+        let reader = Waker::noop().clone();
+        let is_request = self.calls.is_some();
         let state = State { stream: Ok(stream), backlog, len: 0, has_caught_up: false, reader, is_request };
         let (state, all) = (Arc::new(Mutex::new(state)), &mut self.streams.lock().all);
         if all.len() == all.capacity() {

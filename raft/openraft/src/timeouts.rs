@@ -71,7 +71,8 @@ mod tests {
 
     /// Makes calls one after the other, each with its seconds and its error. Returns the timeout after each, or 0 for the usual one.
     fn timeouts<const N: usize>(calls: [(u64, Option<Code>); N]) -> [u64; N] {
-        let (adaptive, mut now) = (AdaptiveTimeout::default(), Instant::now());
+        let adaptive = AdaptiveTimeout::default();
+        let mut now = Instant::now();
         calls.map(|(seconds, error)| {
             let began = now;
             now += Duration::from_secs(seconds);
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn a_known_timeout_grows_before_any_call_has_reached_it() {
-        let (adaptive, began) = (AdaptiveTimeout::new(Duration::from_secs(30)), Instant::now());
+        let adaptive = AdaptiveTimeout::new(Duration::from_secs(30));
+        let began = Instant::now();
         let after = |seconds| {
             let now = began + Duration::from_secs(seconds);
             adaptive.note(began, now, &Ok(()));

@@ -123,7 +123,8 @@ impl ChannelCall {
             unreachable!("one has the state")
         };
         let state = boxed.state.insert(ready!(unsent.poll(cx)));
-        (self.unsent, state.is_typed) = (None, is_typed);
+        self.unsent = None;
+        state.is_typed = is_typed;
         state.poll(cx)
     }
 }

@@ -27,9 +27,11 @@ pub(super) struct Drain {
 impl Drain {
     #[cold]
     pub(super) fn poll(&mut self, conn: &Arc<Conn>, cx: &mut Context<'_>) {
-        let (subchannel, queue) = (&conn.subchannel, &conn.subchannel.queue);
+        let subchannel = &conn.subchannel;
+        let queue = &conn.subchannel.queue;
         let first_waiting_stream = subchannel.first_waiting_stream();
-        let (mut from, mut budget) = (0, CALLS_PER_TURN);
+        let mut from = 0;
+        let mut budget = CALLS_PER_TURN;
 
         while budget > 0 {
             // The connection is asked afterwards, because the call may have started after `set_credentials`.

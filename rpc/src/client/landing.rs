@@ -25,7 +25,8 @@ impl Landing {
     #[inline(never)]
     fn lend(options: &mut CallOptions) -> Option<Box<Self>> {
         let buf = options.receive_into.take()?;
-        let (start, len) = (buf.as_ptr().addr(), buf.len());
+        let start = buf.as_ptr().addr();
+        let len = buf.len();
         let (lender, borrowed) = Lender::lend(buf);
         options.receive_into = Some(borrowed);
         Some(Box::new(Self { lender, start, len }))

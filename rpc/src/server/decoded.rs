@@ -74,7 +74,8 @@ pub(super) async fn weigh_queued(
         Some(memory) => memory,
         None => {
             let workers = server.handlers.workers().expect("a server without workers scans in place");
-            let (message, limit) = (message.clone(), server.admission.max_bytes);
+            let message = message.clone();
+            let limit = server.admission.max_bytes;
             workers.spawn(None, Stage::New, None, async move { layout.memory(&message[..], limit) }).await
         }
     };
@@ -83,7 +84,8 @@ pub(super) async fn weigh_queued(
 
 /// The memory of a decoded message, or `None` if finding that out would hold up a dispatcher that has workers.
 fn in_place(server: &ServerInner, layout: &RequestLayout, message: &[u8]) -> Option<u64> {
-    let (max_bytes, max_calls) = (server.admission.max_bytes, server.admission.max_calls as u64);
+    let max_bytes = server.admission.max_bytes;
+    let max_calls = server.admission.max_calls as u64;
     // A short message counts with its worst case and needs no scan, if `max_concurrency` such calls would fit.
     let at_most = layout.at_most(message.len());
     if at_most <= SMALL && at_most.saturating_mul(max_calls) <= max_bytes {

@@ -62,7 +62,9 @@ impl Recheck {
                 check_client(tls, certificate).map_err(|error| Status::unauthenticated(error.to_string()))?;
             }
             self.asking = self.credentials.clone().map(|credentials| -> Asking {
-                let (server, peer, on) = (server.clone(), peer.clone(), self.dispatcher.clone());
+                let server = server.clone();
+                let peer = peer.clone();
+                let on = self.dispatcher.clone();
                 Box::pin(async move { server.identify(credentials, &peer, &on).await })
             });
         }

@@ -158,7 +158,8 @@ impl Demand {
         }
 
         let Progress { delivered, backlog, round_trip, .. } = flows.main.sample(main);
-        let (open, busy) = (set.open_count().max(1), usize::from(backlog >= BACKLOG));
+        let open = set.open_count().max(1);
+        let busy = usize::from(backlog >= BACKLOG);
         let mut sample = Sample { open, busy, delivered, backlog, round_trip, is_changing: is_cut_off };
         for side in set.sides_mut() {
             let Progress { delivered, backlog, .. } = side.socket.meter.sample(&side.socket.connection.sender());

@@ -82,7 +82,8 @@ impl Tokens {
     /// Gives a new side connection to the main connection that its token names, or closes it. It uses the timers of `on`.
     pub(crate) async fn admit(self: Arc<Self>, mut connection: Connection, on: Dispatcher) {
         let first = until(&on, Some(Instant::now() + TOKEN_TIMEOUT), connection.recv()).await;
-        let (sender, token) = (connection.sender(), first.and_then(|frame| of_frame(&frame.ok()?)));
+        let sender = connection.sender();
+        let token = first.and_then(|frame| of_frame(&frame.ok()?));
         let joined = match token {
             Some(Control::Join(token)) => self.join(&token, connection),
             _ => Err("it has shown no token"),

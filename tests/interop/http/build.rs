@@ -17,7 +17,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 fn draw_schemas() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-env-changed=UCRPC_SCHEMA_SEED");
     let seed = std::env::var("UCRPC_SCHEMA_SEED").map_or(Ok(1), |seed| seed.parse())?;
-    let (out, mut table) = (std::env::var("OUT_DIR")?, String::new());
+    let out = std::env::var("OUT_DIR")?;
+    let mut table = String::new();
     for syntax in [2, 3] {
         let file = format!("{out}/drawn{syntax}.proto");
         std::fs::write(&file, schemas::draw(seed, syntax))?;

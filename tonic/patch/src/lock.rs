@@ -44,7 +44,9 @@ impl Lock {
                 lines.clone().find_map(value)
             };
             let dependencies = lines.clone().filter_map(|line| Some(line.strip_prefix('"')?.split('"').next()?.into()));
-            let (name, version, source) = (value("name")?, value("version")?, value("source"));
+            let name = value("name")?;
+            let version = value("version")?;
+            let source = value("source");
             Some(Locked { name, version, source, dependencies: dependencies.collect() })
         };
         Self(text.split("[[package]]").skip(1).filter_map(package).collect())

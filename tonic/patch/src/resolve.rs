@@ -65,7 +65,8 @@ impl Resolution {
     /// Locks the program with the patch in the folder `patch`, and names the crates that it does not reach. Returns the path of the
     /// configuration.
     pub(crate) fn finish(self, patch: &Path) -> Result<PathBuf> {
-        let (config, lock) = (self.folder.join("config.toml"), self.folder.join("Cargo.lock"));
+        let config = self.folder.join("config.toml");
+        let lock = self.folder.join("Cargo.lock");
         files::write(&config, format!("{}\npatch.crates-io.tonic.path = {}\n", lock_setting(&lock)?, quoted(patch)?))?;
         files::write(&lock, &self.lock)?;
 
@@ -107,7 +108,8 @@ fn lock_setting(path: &Path) -> Result<String> {
 
 /// Writes an empty package with one `dependency` and a `lock` file. Returns its manifest, and the setting for that lock file.
 fn write_package(folder: &Path, dependency: &str, lock: &str) -> Result<(PathBuf, String)> {
-    let (manifest, lock_path) = (folder.join("Cargo.toml"), folder.join("Cargo.lock"));
+    let manifest = folder.join("Cargo.toml");
+    let lock_path = folder.join("Cargo.lock");
     let package = "[package]\nname = \"ucrpc-tonic-trial\"\nedition = \"2024\"\n\n[workspace]\n";
     files::write(&manifest, format!("{package}\n[dependencies]\n{dependency}\n"))?;
     files::write(&folder.join("src/lib.rs"), "")?;

@@ -67,7 +67,8 @@ mod tests {
     use super::{super::hardware::Machine, *};
 
     fn devices_without_efa(root: &Path, devices: &str, tls: &str) -> Option<String> {
-        let (allowed, states) = (Allowed { root, devices, tls }, super::super::ports::States::read(root));
+        let allowed = Allowed { root, devices, tls };
+        let states = super::super::ports::States::read(root);
         let ports = states.usable(root, devices).unwrap_or_default();
         let efa: Vec<_> = ports.iter().copied().filter(|port| allowed.is_unwanted_efa(port)).collect();
         allowed.list(&ports, &efa, None)

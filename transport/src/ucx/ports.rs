@@ -43,7 +43,8 @@ pub enum PortStatus {
 /// All RDMA ports of the machine by name, such as `mlx5_0:1`. `root` is the root of the file system, and `devices` the value of
 /// `UCX_NET_DEVICES`, which may be empty. This does not load UCX.
 pub fn rdma_ports(root: &Path, devices: &str) -> Vec<(String, PortStatus)> {
-    let (states, files) = (States::read(root), DeviceFiles::read(root));
+    let states = States::read(root);
+    let files = DeviceFiles::read(root);
     states.0.keys().map(|port| (port.clone(), states.status(&files, devices, port))).collect()
 }
 

@@ -162,7 +162,8 @@ impl Verbs {
 fn load_modules() -> Option<()> {
     let ucx = ucx_sys::load().ok()?;
     let library = loaded(&CString::new(ucx.path().as_os_str().as_bytes()).ok()?)?;
-    let (mut components, mut count) = (ptr::null_mut(), 0);
+    let mut components = ptr::null_mut();
+    let mut count = 0;
 
     // SAFETY: the library stays open, and the search includes its libuct. The signatures are those of `uct/api/uct.h`.
     unsafe {

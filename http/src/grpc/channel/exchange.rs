@@ -80,7 +80,8 @@ impl Call {
             let open = channel.within(channel.or_timeout(options.deadline), channel.0.link.open()).await?;
             let Open { mut requests, backlog, inflows, traffic, exposure } = open;
             (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
-            let (mut head, deadline) = (request::head(&channel.0, method, options, exposure)?, options.deadline);
+            let mut head = request::head(&channel.0, method, options, exposure)?;
+            let deadline = options.deadline;
             let on_stream = on_stream.clone();
             let submission = backlog.submit(move |permit| {
                 request::set_timeout(&mut head, deadline);
@@ -220,7 +221,8 @@ impl Exchange {
             max_message,
         };
         if let Some(requests) = requests {
-            let (first, upload) = (call.submit(stats, &Outflow::for_upload).await?, Upload::new(requests, is_gzip));
+            let first = call.submit(stats, &Outflow::for_upload).await?;
+            let upload = Upload::new(requests, is_gzip);
             let ((give, head), (keep, kept)) = (oneshot::channel(), oneshot::channel());
             (exchange.state, exchange.attempts) = (State::Sent(head), stats.attempts);
             (exchange.failure, exchange.sending) = (Some(upload.failure.clone()), Some(Sending::InTask(kept)));

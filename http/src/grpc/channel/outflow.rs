@@ -87,7 +87,8 @@ impl Outflow {
             .try_insert(header::TE, trailers)
             .map_err(|_| Status::invalid_argument("too much metadata"))?;
         let (response, stream) = requests.send_request(head, false).map_err(broken)?;
-        let (unsent, reset) = (Arc::default(), Reason::CANCEL);
+        let unsent = Arc::default();
+        let reset = Reason::CANCEL;
         Ok((response, Self { stream, headers, has_had_room: false, unsent, is_finished: false, reset }))
     }
 

@@ -89,7 +89,8 @@ const fn capacity(count: u64, least: u64) -> u64 {
 impl RequestLayout {
     #[doc(hidden)]
     pub const fn new(types: &'static [&'static [Part]]) -> Self {
-        let (mut factor, mut index) = (1, 0);
+        let mut factor = 1;
+        let mut index = 0;
         while index < types.len() {
             let mut at = 0;
             while at < types[index].len() {

@@ -51,7 +51,8 @@ pub enum Value {
 impl Rules {
     /// `fields` must be in the order of their numbers.
     pub const fn new(fields: &'static [Rule]) -> Self {
-        let (mut at, mut required) = (0, 0);
+        let mut at = 0;
+        let mut required = 0;
         while at < fields.len() {
             required += matches!(fields[at].label, Label::Required) as usize;
             at += 1;

@@ -34,7 +34,8 @@ impl UnsentCall {
     /// Adds a call to its channel's queue, and starts to connect.
     #[cold]
     pub(in crate::client) fn new(state: CallState) -> Self {
-        let (channel, shared) = (state.channel.clone(), Arc::<Shared>::default());
+        let channel = state.channel.clone();
+        let shared = Arc::<Shared>::default();
         let (number, for_stream) = shared.lock().insert(state).join_queue(shared.clone());
         let only = channel.subchannels.all.first().filter(|_| channel.has_one_connection());
 

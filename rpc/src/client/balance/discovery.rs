@@ -256,7 +256,9 @@ impl DiscoveryTask {
             return false;
         }
         // Even an idle channel dials the new addresses until one opens. Otherwise its next call would go to an old server.
-        (self.awake_until, self.is_awake, self.is_unsettled) = (now + IDLE_TIMEOUT, true, true);
+        self.awake_until = now + IDLE_TIMEOUT;
+        self.is_awake = true;
+        self.is_unsettled = true;
         let listed = self.listed();
         unlisted().any(|tracked| !tracked.is_needed(&listed, now))
     }

@@ -44,7 +44,8 @@ impl Pool {
     /// The number of the subchannel that a call should ask. Those that are not down come first, and among them those that the call
     /// has not tried. A call remembers only a few tries, so this visits only a few entries.
     pub(super) fn best(&self, has_tried: impl Fn(u32) -> bool) -> Option<u32> {
-        let (free, down) = (self.0.lock(), (Readiness::Down, 0));
+        let free = self.0.lock();
+        let down = (Readiness::Down, 0);
         [free.range(..down), free.range(down..)].into_iter().find_map(|entries| {
             let mut numbers = entries.map(|(_, number)| *number);
             numbers.clone().find(|number| !has_tried(*number)).or_else(|| numbers.next())
@@ -61,7 +62,8 @@ mod tests {
 
     #[test]
     fn filling_a_pool_visits_one_entry_for_each_call() {
-        let (pool, visits) = (Pool::new(9000), Cell::new(0));
+        let pool = Pool::new(9000);
+        let visits = Cell::new(0);
         for number in 0..9000 {
             assert_eq!(pool.next_open(0), None);
             assert_eq!(pool.best(|_| visits.replace(visits.get() + 1) == u32::MAX), Some(number));

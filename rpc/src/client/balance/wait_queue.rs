@@ -181,7 +181,8 @@ impl<C> WaitQueue<C> {
 
     /// Sends the unsent calls of a channel with several connections, as far as `pick` has one for them.
     pub(crate) fn send(&self, pick: Pick<'_, C>) {
-        let (mut from, end) = (0, self.numbers.load(Ordering::Relaxed));
+        let mut from = 0;
+        let end = self.numbers.load(Ordering::Relaxed);
         // Later calls look for a connection themselves.
         while let Some((number, Some(call))) = self.next_unsent(from).filter(|(number, _)| *number < end) {
             match call.send(pick) {

@@ -25,7 +25,8 @@ fn draw_type(random: &mut Rng, messages: usize) -> (String, bool) {
 
 /// The fields of the message with this index, whose numbers are below 100.
 fn draw_fields(random: &mut Rng, index: usize, is_proto2: bool) -> String {
-    let (mut fields, mut number) = (String::new(), 0);
+    let mut fields = String::new();
+    let mut number = 0;
     for _ in 0..random.usize(1..8) {
         number += random.u32(2..12);
         let (kind, can_pack) = draw_type(random, MESSAGES);
@@ -37,7 +38,8 @@ fn draw_fields(random: &mut Rng, index: usize, is_proto2: bool) -> String {
             3 | 4 => format!("repeated {kind} f{number} = {number};"),
             5 => format!("map<{}, {kind}> f{number} = {number};", random.choice(KEYS).unwrap()),
             6 => {
-                let (other, next) = (draw_type(random, MESSAGES).0, number + 1);
+                let other = draw_type(random, MESSAGES).0;
+                let next = number + 1;
                 format!("oneof o{number} {{ {kind} f{number} = {number}; {other} f{next} = {next}; }}")
             }
             7 if is_proto2 => {

@@ -142,7 +142,8 @@ fn calls_with_many_headers_and_no_message() {
 fn running_calls_with_many_trailers() {
     for method in ["Echo", "Join"] {
         bounded(8, |address| {
-            let (hang, trailers) = (framed(&Note { hang: true, ..Note::default() }), short_headers(1000));
+            let hang = framed(&Note { hang: true, ..Note::default() });
+            let trailers = short_headers(1000);
             with_calls(address, |stream| {
                 let trailers = frame(HEADERS, END_HEADERS | END_STREAM, stream, &trailers);
                 [call(stream, method), frame(DATA, 0, stream, &hang), trailers].concat()
@@ -157,7 +158,8 @@ fn short_headers_behind_long_frames() {
     const UNKNOWN: u8 = 0xf0;
     for fields in [fields("Echo"), b"\x83\x86\x04\x0c/Mirror/Echo".to_vec()] {
         bounded(8, |address| {
-            let (long, block) = (frame(UNKNOWN, 0, 0, &[0; 100_000]), [fields, short_headers(1)].concat());
+            let long = frame(UNKNOWN, 0, 0, &[0; 100_000]);
+            let block = [fields, short_headers(1)].concat();
             with_calls(address, |stream| [&long[..], &frame(HEADERS, END_HEADERS, stream, &block)].concat());
         });
     }

@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn a_path_that_always_fails_is_tried_ever_more_rarely_and_a_mended_one_is_forgiven() {
-        let (start, mut pause) = (Instant::now(), Pause::default());
+        let start = Instant::now();
+        let mut pause = Pause::default();
         let mut next_try = |second| {
             pause.begin(start + Duration::from_secs(second));
             (pause.until().unwrap() - start).as_secs()

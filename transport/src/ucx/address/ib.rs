@@ -73,7 +73,8 @@ pub(super) fn separation(one: &[u8], other: &[u8]) -> Option<String> {
     } else {
         return (subnet != other_subnet).then(|| "the InfiniBand ports have different subnet prefixes".into());
     };
-    let (low, high) = (key.min(other_key), key.max(other_key));
+    let low = key.min(other_key);
+    let high = key.max(other_key);
     Some(format!(
         "the ports' partition keys {low:#06x} and {high:#06x} {why}: set UCX_IB_PKEY on both sides to a partition that they share, \
          and of which one is a full member"

@@ -56,7 +56,8 @@ impl Subchannel {
 
     /// Connects for the calls that `conn` has left waiting, because they may not be polled.
     pub(super) fn dial_for_queue(self: &Arc<Self>, conn: &Conn) {
-        let (subchannel, weak) = (self.clone(), conn.channel.clone());
+        let subchannel = self.clone();
+        let weak = conn.channel.clone();
         let dial = move || weak.upgrade().filter(|_| !subchannel.queue.is_empty()).map(|it| it.redial(&subchannel));
         match conn.channel.upgrade().filter(|_| conn.calls().admitted() == 0 && !self.queue.is_empty()) {
             // The server may close each connection at once.

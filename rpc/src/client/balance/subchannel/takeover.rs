@@ -55,7 +55,8 @@ async fn search(channel: Weak<ChannelInner>, conn: Arc<Conn>, changes: u32) -> O
     let weak = Arc::downgrade(&conn);
     drop(conn);
 
-    let (began, mut timeout) = (Instant::now(), FIRST_PROBE_TIMEOUT);
+    let began = Instant::now();
+    let mut timeout = FIRST_PROBE_TIMEOUT;
     loop {
         weak.upgrade().filter(|conn| is_paused(conn))?;
         let (config, buffers) = channel.upgrade()?.new_config(&subchannel, true);

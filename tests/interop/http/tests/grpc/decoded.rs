@@ -62,7 +62,8 @@ async fn a_million_small_records_fit_the_default_limit() {
 async fn a_request_that_can_never_fit_is_refused_before_it_is_decoded() {
     for is_concurrent in [false, true] {
         let (server, address, brpc) = counter(builder().concurrent(is_concurrent).max_running_bytes(4 * MIB)).await;
-        let (grpc, table) = (LedgerClient::new(channel(address)), || empty_rows(50_000));
+        let grpc = LedgerClient::new(channel(address));
+        let table = || empty_rows(50_000);
         for how in [CompressType::None, CompressType::Gzip] {
             let status = brpc.count(table()).compress(how).await.unwrap_err();
             assert!(status.code() == Code::ELIMIT && status.did_not_run(), "{status}");
@@ -90,7 +91,8 @@ async fn a_request_that_can_never_fit_is_refused_before_it_is_decoded() {
 async fn handlers_that_keep_their_requests_fill_the_limit_with_their_decoded_size() {
     for is_concurrent in [false, true] {
         // Each of these has 16 kB on the wire, and takes a hundred times as much. Two fit.
-        let (table, each) = (|| kept(empty_rows(8192)), 8192 * size_of::<Row>() as u64);
+        let table = || kept(empty_rows(8192));
+        let each = 8192 * size_of::<Row>() as u64;
         let (server, _, client) = counter(builder().concurrent(is_concurrent).max_running_bytes(each * 5 / 2)).await;
         let unary = tokio::spawn(client.count(table()).into_future());
         let upload = tokio::spawn(client.count_all(Streaming::iter([Ok(table())])).into_future());
@@ -124,7 +126,9 @@ async fn honest_calls_and_streams_may_have_more_than_the_limit_in_total() {
 async fn the_estimate_agrees_with_the_allocator() {
     fn row(random: &mut fastrand::Rng) -> Row {
         let mut text = || random.bool().then(|| "x".repeat(random.usize(..40)));
-        let (id, city, photo) = (text(), text(), text().map(Into::into));
+        let id = text();
+        let city = text();
+        let photo = text().map(Into::into);
         Row { id, city, photo, tags: vec!["a tag of some length".to_owned(); random.usize(..3)], ..Row::default() }
     }
     fn table(random: &mut fastrand::Rng, depth: u32) -> Table {
@@ -143,7 +147,8 @@ async fn the_estimate_agrees_with_the_allocator() {
     let mut random = fastrand::Rng::with_seed(1);
     for round in 0..100 {
         let table = table(&mut random, 1 + round % 3);
-        let (bytes, mut decoded) = (table.encode_to_vec(), None);
+        let bytes = table.encode_to_vec();
+        let mut decoded = None;
         let held = allocation_counter::measure(|| decoded = Table::decode(&bytes[..]).ok()).bytes_current as u64;
         let call = tokio::spawn(client.count(table).into_future());
         PATIENTLY.until("the call runs", || server.stats().running == 1).await;

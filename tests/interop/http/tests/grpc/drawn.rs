@@ -31,7 +31,8 @@ fn bytes_and_refusals_agree_with_pythons_protobuf() {
     let mut python = Command::new("/usr/bin/python3");
     python.args([concat!(env!("CARGO_MANIFEST_DIR"), "/python/drawn.py"), env!("OUT_DIR")]);
     let mut python = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (questions, mut answers) = (BufReader::new(python.stdout.take().unwrap()), python.stdin.take().unwrap());
+    let questions = BufReader::new(python.stdout.take().unwrap());
+    let mut answers = python.stdin.take().unwrap();
 
     for question in questions.lines() {
         let (name, bytes): (String, Vec<u8>) = serde_json::from_str(&question.unwrap()).unwrap();

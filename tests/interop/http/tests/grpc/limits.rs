@@ -95,7 +95,8 @@ async fn unfinished_requests_count_by_what_has_arrived() {
 #[tokio::test]
 async fn long_headers_count_and_usual_ones_do_not() {
     let (server, address) = start(builder().max_running_bytes(100_000));
-    let (raw, long) = (Raw::connect(address).await, "a".repeat(15_000));
+    let raw = Raw::connect(address).await;
+    let long = "a".repeat(15_000);
     let mut waiting: Vec<_> = (0..100).map(|_| raw.send("Echo", ("token", &long[..2000]), &[], false)).collect();
     assert_eq!(early_status(raw.send("Echo", ("token", &long), &[0; 5], true)).await, None);
     PATIENTLY.until("nothing counts", || server.stats().running_bytes == 0).await;

@@ -54,7 +54,8 @@ pub(crate) async fn post(address: SocketAddr, path: &str, content_type: &str, bo
         format!("POST /{path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Type: application/{content_type}");
     let request = [format!("{head}\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(), body].concat();
     let exchange = move || {
-        let (mut socket, mut response) = (TcpStream::connect(address).unwrap(), Vec::new());
+        let mut socket = TcpStream::connect(address).unwrap();
+        let mut response = Vec::new();
         socket.write_all(&request).unwrap();
         socket.read_to_end(&mut response).unwrap();
         String::from_utf8_lossy(&response).into_owned()
@@ -79,7 +80,8 @@ fn entry_with(more: &[&[u8]]) -> Vec<u8> {
 
 #[test]
 fn decoding_names_the_missing_field_at_any_depth() {
-    let (to, order) = (|part| record(b"\x1a", part), |part| record(b"\x32", part));
+    let to = |part| record(b"\x1a", part);
+    let order = |part| record(b"\x32", part);
     let cases = [
         (Vec::new(), Some("kind is missing")),
         (KIND.to_vec(), Some("from is missing")),
@@ -130,7 +132,8 @@ async fn a_request_without_a_required_field_never_reaches_the_handler() {
     let (server, address) = echo();
     let brpc = Channel::builder(server.address()).timeout(PATIENCE).connect().await.unwrap();
     let bad = RawMessage([KIND, &record(b"\x12", BANK)].concat().into());
-    let (post_entry, trade) = (MethodName::new("ledger.Ledger", "Post"), MethodName::new("ledger.Ledger", "Trade"));
+    let post_entry = MethodName::new("ledger.Ledger", "Post");
+    let trade = MethodName::new("ledger.Ledger", "Trade");
     let entries = || Streaming::iter([RawMessage(entry_with(&[]).into()), bad.clone()].map(Ok));
     let second = async |opened: Result<Streaming<Entry>, Status>| {
         let mut entries = opened?;

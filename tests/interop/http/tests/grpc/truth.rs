@@ -59,7 +59,8 @@ async fn ucrpc_counts_such_an_upload_as_cancelled() {
 async fn calls_that_time_out_without_a_stream_spare_their_connection_to_tonic() {
     let client = MirrorClient::new(channel(serve_as(tonic::transport::Server::builder().max_concurrent_streams(2))));
     let (mut sender, requests) = Streaming::channel(1);
-    let (mut chat, other) = (client.chat(requests).await.unwrap(), soon(client.repeat(hang())).await.unwrap());
+    let mut chat = client.chat(requests).await.unwrap();
+    let other = soon(client.repeat(hang())).await.unwrap();
     sender.send(note("before")).await.unwrap();
     assert_eq!(soon(chat.next()).await, Some(Ok(note("before"))));
 
@@ -74,7 +75,8 @@ async fn calls_that_time_out_without_a_stream_spare_their_connection_to_tonic() 
 #[tokio::test]
 async fn the_text_of_an_error_leaves_room_for_its_metadata() {
     let (_server, address) = start(builder());
-    let (client, asked) = (MirrorClient::new(channel(address)), Note { fail: 5, ..note("x".repeat(4500)) });
+    let client = MirrorClient::new(channel(address));
+    let asked = Note { fail: 5, ..note("x".repeat(4500)) };
     // In base64, 4,500 bytes take 6,000 of the 8,192. The last ones exceed that alone.
     for (details, text) in [(10, 4096..4097), (4500, 1700..1900), (7000, 256..257)] {
         let status = client.echo(asked.clone()).metadata("echo-bin", vec![7; details]).await.unwrap_err();

@@ -248,14 +248,18 @@ impl Pair {
         let of_sockets = sockets.flat_map(|it| [Act(it), ReadSide(it), Notice(it), Stop(it), Cut(it), LoseLast(it)]);
         let events: Vec<_> = of_sockets.chain([Flush, ReadMain]).flat_map(|event| [(0, event), (1, event)]).collect();
 
-        let (mut seen, mut open, mut breaks, mut survived) = (HashSet::from([self.digest()]), vec![self], 0, 0);
+        let mut seen = HashSet::from([self.digest()]);
+        let mut open = vec![self];
+        let mut breaks = 0;
+        let mut survived = 0;
         while let Some(pair) = open.pop() {
             let (before, mut has_work) = (pair.digest(), false);
             for &(at, event) in &events {
                 let mut next = pair.clone();
                 if next.apply(at, event).is_err() {
                     assert!(next.has_lost_frames, "{event:?} ends the main connection, although nothing is lost");
-                    (has_work, breaks) = (true, breaks + 1);
+                    has_work = true;
+                    breaks += 1;
                     continue;
                 }
                 let digest = next.digest();

@@ -227,7 +227,8 @@ impl World {
     }
 
     fn facts(&self) -> Facts {
-        let (conn, traffic) = (&self.conn, self.conn.traffic());
+        let conn = &self.conn;
+        let traffic = self.conn.traffic();
         Facts {
             is_ordered: true,
             may_arrive: traffic.has_calls || conn.rules.has_backlog(),
@@ -286,7 +287,8 @@ impl World {
     }
 
     fn review(&mut self) -> Result<(), String> {
-        let (traffic, conn) = (self.conn.traffic(), &mut self.conn);
+        let traffic = self.conn.traffic();
+        let conn = &mut self.conn;
         conn.wire.extend(conn.rules.ask(traffic).map(Frame::Question));
         let trouble = match conn.fault {
             Some(Fault::SilentHost) => Some(Trouble::Silent(Cause::Host)),
