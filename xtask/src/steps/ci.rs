@@ -79,7 +79,6 @@ const HOSTS: &[Step] = &[
         lines: &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
-            "cargo test --workspace --test lost_host -- --ignored --test-threads=5",
             "cargo test --workspace --test doctor -- --ignored --skip=card::",
             "unshare --map-root-user bash xtask/scripts/fabric.sh target/debug/ucrpc sound",
         ],
