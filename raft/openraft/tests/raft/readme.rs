@@ -149,7 +149,8 @@ fn role_of(token: &[u8]) -> Result<Role, Status> {
 }
 
 async fn start(id: u64, token: &'static str) -> (Server, Raft<Types, Memory>) {
-    let network = Network::<Types>::new("demo", move |node| Channel::builder(&node.addr).credentials(token));
+    let network =
+        Network::<Types>::new("demo", move |node| Channel::builder(&node.addr).credentials(token).trust_network(true));
     let (election_timeout_min, election_timeout_max) = (120_000, 121_000);
     let config = Config { election_timeout_min, election_timeout_max, heartbeat_interval: 10_000, ..Config::default() };
     let (memory, groups) = (Memory::default(), Groups::new("demo"));
