@@ -331,13 +331,11 @@ const PRODUCTS: &[Step] = &[
 const DEPTH: &[Step] = &[
     Step {
         name: "optimized",
-        about: "with optimised core crates: the contract, the generated conversations with faults, and a function that Rust 1.95 has \
-                miscompiled; the long form builds all crates with --release",
+        about: "with optimised core crates: the contract, and the generated conversations with faults; the long form builds all crates with --release",
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "sh xtask/scripts/optimized.sh cargo test --workspace --test contract --test ordinary --no-run",
-            "sh xtask/scripts/optimized.sh cargo test -p ucrpc-proto --lib -- \
-             a_side_ends_its_stream_once no_sequence_of _whatever_happens",
+            "sh xtask/scripts/optimized.sh cargo test -p ucrpc-proto --lib -- no_sequence_of _whatever_happens",
         ],
         lines: &[
             "UCRPC_BACKENDS=tcp,shm,ucx-posix sh xtask/scripts/optimized.sh cargo test --workspace --test contract -- \

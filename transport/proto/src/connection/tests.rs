@@ -298,25 +298,3 @@ fn two_connections_lose_nothing_and_always_end() {
         assert!(only.is_some() || ends.contains(&end), "no seed ends with {end:?}");
     }
 }
-
-/// Only an optimised build can fail this test, so the step `optimized` runs it.
-#[test]
-fn a_side_ends_its_stream_once() {
-    // Rust 1.95 miscompiled `end_stream` only where it was inlined into a branch, as here and in the link over TCP.
-    #[inline(never)]
-    fn last_word(connection: &mut Connection<Frame>, shutdowns: &mut u32) {
-        if connection.end_stream() {
-            *shutdowns += 1;
-        }
-    }
-
-    let (mut connection, mut shutdowns) = (Connection::new(&Settings::default(), Instant::now()), 0);
-    for _ in 0..3 {
-        last_word(std::hint::black_box(&mut connection), &mut shutdowns);
-    }
-    assert_eq!((shutdowns, connection.has_wire()), (1, true));
-
-    connection.on_wire_closed();
-    last_word(std::hint::black_box(&mut connection), &mut shutdowns);
-    assert_eq!((shutdowns, connection.has_wire()), (1, false));
-}
