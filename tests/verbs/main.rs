@@ -68,7 +68,9 @@ fn trials() -> Vec<Trial> {
     ]
     .into_iter()
     .flatten();
-    all.chain(any_device::trials()).map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
+    all.chain(any_device::trials())
+        .map(|trial| if is_on_card { trial } else { trial.with_ignored_flag(true) })
+        .collect()
 }
 
 fn run(group: &str, case: &str) {

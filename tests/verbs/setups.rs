@@ -31,7 +31,7 @@ const CHOOSERS: [Variables<'_>; 2] = [&[], &[("UCRPC_RAILS", "ucx"), ("UCX_IB_RO
 pub fn trials() -> Vec<Trial> {
     // The system's UCX is too old for some of the settings.
     let suits = card_lane().contains("mlx5") && std::env::var_os("UCRPC_UCX_LIBRARY").is_some();
-    CASES.iter().filter(|_| suits).map(|(name, _)| child::trial(format!("setups/{name}"), &[])).collect()
+    CASES.iter().map(|(name, _)| child::trial(format!("setups/{name}"), &[]).with_ignored_flag(!suits)).collect()
 }
 
 pub fn run(case: &str) {
