@@ -334,6 +334,7 @@ fn attachments_arrive_in_the_callers_own_memory(bed: &Bed) {
     };
     let long = small(client.echo(EchoRequest::default()).attachment(bytes_of(2, 50_000))).unwrap_err();
     assert!(long.code() == Code::EMSGSIZE && !long.did_not_run(), "{long}");
+    assert_eq!(client.caller().stats().failed, 1, "the counters see what the caller sees");
     assert!(small(client.echo(request(bytes_of(3, 200_000)))).unwrap().attachment().is_empty());
     let failed = small(client.echo(EchoRequest { fail_with: 4242, ..EchoRequest::default() }));
     assert_eq!(failed.unwrap_err().code(), Code::from_wire(4242));

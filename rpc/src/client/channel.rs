@@ -139,6 +139,15 @@ impl RawCaller for Channel {
         call.poll_decoded(cx)
     }
 
+    #[inline(never)]
+    fn poll_landed<M: Message + Default>(
+        call: &mut Result<ChannelCall, Status>,
+        cx: &mut Context<'_>,
+        land: impl FnOnce(&mut Bytes) -> Result<(), Status>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        call.as_mut().map_err(|status| status.clone())?.poll_landed(cx, land)
+    }
+
     /// Runs a future to its end, and parks this thread between polls.
     ///
     /// # Panics

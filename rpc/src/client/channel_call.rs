@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use bytes::Bytes;
 use prost::Message;
 #[cfg(feature = "tower")]
 use ucrpc_transport::__private::Mutex;
@@ -12,7 +13,7 @@ use ucrpc_transport::__private::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::balance::LastConnection;
-use super::call::{RawCall, decode_polled};
+use super::call::{RawCall, decode_polled, decode_response};
 use super::ending::CallEnd;
 use super::inner::ChannelInner;
 use super::mailbox::Mailbox;
@@ -99,14 +100,33 @@ impl ChannelCall {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Response<M>, Status>> {
-        let polled = match self.own_state() {
+        let polled = self.poll_typed(cx);
+        decode_polled(polled, |result| self.state().into_iter().for_each(|state| state.end_decoded(result)))
+    }
+
+    /// Does the same, and also lets `land` put the attachment into the buffer of `receive_into` before that.
+    pub(super) fn poll_landed<M: Message + Default>(
+        &mut self,
+        cx: &mut Context<'_>,
+        land: impl FnOnce(&mut Bytes) -> Result<(), Status>,
+    ) -> Poll<Result<Response<M>, Status>> {
+        let mut raw = ready!(self.poll_typed(cx))?;
+        self.state().into_iter().for_each(CallState::release_buffer);
+        let result = land(&mut raw.attachment).and_then(|()| decode_response(raw));
+        self.state().into_iter().for_each(|state| state.end_decoded(result.as_ref().map(drop)));
+        Poll::Ready(result)
+    }
+
+    /// If this returns a response, the caller must report the call's end with [`CallState::end_decoded`].
+    #[inline(always)]
+    fn poll_typed(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+        match self.own_state() {
             Some(state) => {
                 state.is_typed = true;
                 state.poll(cx)
             }
             None => self.poll_without_state(cx, true),
-        };
-        decode_polled(polled, |result| self.state().into_iter().for_each(|state| state.end_decoded(result)))
+        }
     }
 
     /// Takes the state back when the request has left.

@@ -32,7 +32,7 @@ impl Landing {
         Some(Box::new(Self { lender, start, len }))
     }
 
-    /// Copies an attachment that has arrived elsewhere into the buffer. The call must have been dropped.
+    /// Copies an attachment that has arrived elsewhere into the buffer. The call must have given that up.
     pub(super) fn settle(&self, attachment: &mut Bytes) -> Result<(), Status> {
         let len = attachment.len();
         if len == 0 || attachment.as_ptr().addr() == self.start {
