@@ -75,10 +75,17 @@ impl Inherited {
     /// Does the same without a copy of `self`.
     #[inline(always)]
     pub(crate) fn around<R>(&self, f: impl FnOnce() -> R) -> R {
-        let mut restore = std::mem::DropGuard::new((DEADLINE.replace(self.deadline), None), |(former, mut ids)| {
-            _ = DEADLINE.try_with(|deadline| deadline.set(former));
-            ids.as_mut().map(swap_ids);
-        });
+        // The compiler inlines neither `DropGuard`'s destructor nor `LocalKey::replace`, and each would cost 25 instructions.
+        struct Restore(Deadline, Option<Ids>);
+        impl Drop for Restore {
+            #[inline(always)]
+            fn drop(&mut self) {
+                _ = DEADLINE.try_with(|deadline| deadline.set(self.0));
+                self.1.as_mut().map(swap_ids);
+            }
+        }
+        let former = DEADLINE.try_with(|deadline| deadline.replace(self.deadline)).unwrap_or(Deadline::NEVER);
+        let mut restore = Restore(former, None);
         if self.log_id.is_some() || self.trace.is_some() || HAS_IDS.get() {
             swap_ids(restore.1.insert((self.log_id, self.trace)));
         }

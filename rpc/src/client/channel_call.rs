@@ -31,18 +31,29 @@ thread_local! {
 #[derive(Default)]
 struct Boxed {
     state: Option<CallState>,
+    /// Has the state instead, while the call waits in the channel's queue.
+    unsent: Option<UnsentCall>,
     /// The state has it meanwhile.
     mailbox: Option<Mailbox>,
     last: LastConnection,
 }
 
+impl Boxed {
+    /// Moves the state to the channel's queue, unless it is there.
+    #[cold]
+    fn join_queue(&mut self) {
+        if let Some(state) = self.state.take() {
+            self.unsent = Some(UnsentCall::new(state));
+        }
+    }
+}
+
 /// A call of a [`Channel`](crate::Channel) in progress. Dropping it cancels the call, also on the server.
 #[must_use = "dropping it cancels the call"]
 pub struct ChannelCall {
-    /// The box is empty while `unsent` has the state. Only the destructor takes the box.
+    /// Only the destructor takes the box.
     boxed: Option<Box<Boxed>>,
-    unsent: Option<UnsentCall>,
-    /// Takes the place of the other two for a streaming method below tower's layers. The lock only keeps this type `Sync`.
+    /// Takes the place of the box for a streaming method below tower's layers. The lock only keeps this type `Sync`.
     #[cfg(feature = "tower")]
     streaming: Option<Box<Mutex<StreamingFuture>>>,
 }
@@ -55,13 +66,14 @@ impl ChannelCall {
     pub(super) fn start(channel: Arc<ChannelInner>, call: RawCall, opens: Option<&Opens>) -> Self {
         let started = call.options.started.unwrap_or_else(Instant::now);
         let mut boxed = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_default();
-        let Boxed { state, mailbox, last } = &mut *boxed;
+        let Boxed { state, mailbox, last, .. } = &mut *boxed;
         let state = fill(state, CallState::new(channel, call, started, mailbox.take()));
         state.begin(opens, last);
-        let unsent = if state.is_sent_by_others() { boxed.state.take().map(UnsentCall::new) } else { None };
+        if state.is_sent_by_others() {
+            boxed.join_queue();
+        }
         Self {
             boxed: Some(boxed),
-            unsent,
             #[cfg(feature = "tower")]
             streaming: None,
         }
@@ -70,7 +82,7 @@ impl ChannelCall {
     /// Gives the call of a streaming method the type that a channel returns as a tower service.
     #[cfg(feature = "tower")]
     pub(crate) fn streaming(call: StreamingFuture) -> Self {
-        Self { boxed: None, unsent: None, streaming: Some(Box::new(Mutex::new(call))) }
+        Self { boxed: None, streaming: Some(Box::new(Mutex::new(call))) }
     }
 
     #[inline]
@@ -136,14 +148,11 @@ impl ChannelCall {
         if let Some(streaming) = &self.streaming {
             return streaming.lock().as_mut().poll(cx);
         }
-        if let Some(retry) = self.boxed.as_mut().and_then(|boxed| boxed.state.take()) {
-            self.unsent = Some(UnsentCall::new(retry));
-        }
-        let (Some(boxed), Some(unsent)) = (&mut self.boxed, &mut self.unsent) else {
-            unreachable!("one has the state")
-        };
+        let boxed = self.boxed.as_mut().expect("the call has not been dropped");
+        boxed.join_queue();
+        let unsent = boxed.unsent.as_mut().expect("it has the state");
         let state = boxed.state.insert(ready!(unsent.poll(cx)));
-        self.unsent = None;
+        boxed.unsent = None;
         state.is_typed = is_typed;
         state.poll(cx)
     }
@@ -164,8 +173,9 @@ impl Future for ChannelCall {
 impl Drop for ChannelCall {
     fn drop(&mut self) {
         if let Some(mut boxed) = self.boxed.take() {
-            if let Some(state) = &mut boxed.state {
-                std::mem::swap(&mut boxed.mailbox, &mut state.mailbox);
+            match &mut boxed.state {
+                Some(state) => std::mem::swap(&mut boxed.mailbox, &mut state.mailbox),
+                None => boxed.unsent = None,
             }
             boxed.state = None;
             let _ = SPARE.try_with(|spare| spare.leave(boxed));
@@ -176,7 +186,7 @@ impl Drop for ChannelCall {
 impl std::fmt::Debug for ChannelCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let running = self.boxed.as_ref().and_then(|boxed| boxed.state.as_ref()).map(|state| state.method().clone());
-        let method = running.or_else(|| self.unsent.as_ref()?.method());
+        let method = running.or_else(|| self.boxed.as_ref()?.unsent.as_ref()?.method());
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()
     }
 }
