@@ -7,6 +7,7 @@ use ucrpc::{Code, Status};
 
 use crate::clock;
 use crate::settings::Settings;
+use crate::world::GRACE;
 
 pub(crate) const FOR_EVER: Duration = Duration::MAX;
 
@@ -129,7 +130,10 @@ impl History {
             Code::ERPCTIMEDOUT | Code::ELIMIT if call.is_hasty => true,
             // A break fails its calls at once.
             Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
+            Code::ELIMIT if settings.has_small_quota && status.message().contains("receive_quota") => true,
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
+            // The handler of an upload may outlast the grace period.
+            Code::ELOGOFF if is_stopped && call.is_stream && call.during.end >= call.during.start + GRACE => true,
             // Such a refusal is repeated, unless the policy forbids that, or a later call may have run.
             Code::ELOGOFF if is_stopped && self.may_be_passed(&call.during, settings) => runs == 0,
             Code::ELOGOFF if is_stopped => {

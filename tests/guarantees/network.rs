@@ -67,14 +67,12 @@ impl Network {
 
     /// Drops what is under way. Each end learns of that at a time of its own.
     pub(crate) fn cut(&mut self, is_side: bool) -> bool {
-        let Some(at) = self.choose(is_side) else { return false };
-        let pair = &mut self.pairs[at];
-        pair.is_stalled = false;
-        for way in &mut pair.ways {
-            let packets = [(clock::now() + time(16), Vec::new())].into();
-            *way = Way { packets, has_ended: true, ..Way::default() };
-        }
-        true
+        self.choose(is_side).map(|at| self.pairs[at].end_after(Duration::ZERO)).is_some()
+    }
+
+    /// Carries no more bytes of a side connection, and ends it after this time.
+    pub(crate) fn forget_side(&mut self, lasts: Duration) {
+        self.choose(true).into_iter().for_each(|at| self.pairs[at].end_after(lasts));
     }
 
     /// Holds back one direction.
@@ -125,6 +123,16 @@ impl Network {
             }
         }
         idle_for
+    }
+}
+
+impl Pair {
+    fn end_after(&mut self, lasts: Duration) {
+        self.is_stalled = false;
+        for way in &mut self.ways {
+            let packets = [(clock::now() + lasts + time(16), Vec::new())].into();
+            *way = Way { packets, has_ended: true, ..Way::default() };
+        }
     }
 }
 

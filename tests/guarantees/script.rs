@@ -10,11 +10,11 @@ use testkit::echo::{EchoClient, EchoRequest};
 use tokio::sync::oneshot;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::transport::spawn_local;
-use ucrpc::{MemoryRegion, Status};
+use ucrpc::{MemoryRegion, Status, Streaming};
 
 use crate::clock;
 use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
-use crate::service::{Order, PIECE, content, sleep};
+use crate::service::{ORDER, Order, PIECE, content, sleep};
 use crate::settings::{Act, one_in, time};
 use crate::world::{AMPLE, GRACE, World};
 
@@ -23,6 +23,9 @@ pub(crate) const REGION: usize = 16 << 20;
 
 /// How long a channel may need to notice a fault, and to get over its backoff.
 const RECOVERY: Duration = Duration::from_secs(3);
+
+/// A server drops unread messages at its quota only if no handler has read any for 2 s.
+const STALL: Duration = Duration::from_secs(3);
 
 /// The writer of the open byte stream.
 struct Writer {
@@ -154,6 +157,16 @@ impl Script {
         });
     }
 
+    fn upload(self: &Rc<Self>) {
+        let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
+        let stall = if self.world.settings.has_small_quota { STALL } else { Duration::ZERO };
+        let order = Order { call: number, answer: count, wait: stall + time(22), log: None };
+        let pieces = (0..count).map(|at| Ok(EchoRequest { payload: content(at, PIECE), ..EchoRequest::default() }));
+        let call = self.client.join(Streaming::iter(pieces)).metadata(ORDER, EchoRequest::from(order).payload);
+        let call = call.timeout(timeout).repeatable(fastrand::bool());
+        self.follow(number, timeout, async move { call.await.map(drop) });
+    }
+
     async fn open(&self) -> Option<Writer> {
         let (call, timeout) = self.begin(true, false);
         let number = {
@@ -259,6 +272,7 @@ impl Script {
                 Act::Burst => (0..10).for_each(|_| self.call(9000, 9000, Duration::ZERO)),
                 Act::Slow => self.call(10, 10, time(20)),
                 Act::Download => self.download(),
+                Act::Upload => (0..fastrand::u8(1..6)).for_each(|_| self.upload()),
                 Act::Write => writer = self.write(writer).await,
                 Act::Close => self.close(writer.take()),
                 Act::Cancel => {
@@ -273,6 +287,7 @@ impl Script {
                     sleep(RECOVERY + time(25)).await;
                     is_quiet = true;
                 }
+                Act::ForgetSide => self.forget_side().await,
                 fault => self.disturb(fault, was_quiet),
             }
             if fastrand::bool() {
@@ -281,6 +296,16 @@ impl Script {
         }
         self.close(writer);
         self.recover().await;
+    }
+
+    /// This excuses no error.
+    async fn forget_side(&self) {
+        self.settle().await;
+        let held = self.world.network.borrow().held_until().max(self.world.paused_until.get());
+        sleep(held.saturating_sub(clock::now()) + RECOVERY).await;
+        let lasts = Duration::from_millis(fastrand::u64(..4000));
+        self.world.network.borrow_mut().forget_side(lasts);
+        sleep(lasts + RECOVERY).await;
     }
 
     fn renew_token(&self, token: usize) {

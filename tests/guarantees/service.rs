@@ -18,8 +18,11 @@ use crate::history::{History, Run};
 /// A poll that takes no time at all would not count as a quick one.
 const TICK: Duration = Duration::from_nanos(1);
 
-/// The length of a download's messages.
+/// The length of a typed stream's messages.
 pub(crate) const PIECE: usize = 70_000;
+
+/// The key of the metadata that has an upload's [`Order`].
+pub(crate) const ORDER: &str = "order-bin";
 
 /// Bytes that differ with the `number`. Their period is odd, so a piece in the wrong place shows.
 pub(crate) fn content(number: usize, len: usize) -> Bytes {
@@ -38,7 +41,7 @@ pub(crate) async fn sleep(time: Duration) {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Order {
     pub(crate) call: usize,
-    /// The bytes of the response's attachment, or the messages of a download.
+    /// The bytes of the response's attachment, or the messages of a typed stream.
     pub(crate) answer: usize,
     pub(crate) wait: Duration,
     /// The number of the byte stream that the call opens.
@@ -119,6 +122,18 @@ impl Witness {
     }
 }
 
+/// Waits after the first message, and then takes the others.
+async fn read_upload(order: Order, mut all: Streaming<EchoRequest>) -> Result<(), Status> {
+    for at in 0..=order.answer {
+        if at == 1 {
+            sleep(order.wait).await;
+        }
+        let payload = all.next().await.transpose()?.map(|message| message.payload);
+        assert!(payload == (at < order.answer).then(|| content(at, PIECE)), "guarantee 1: an upload is wrong");
+    }
+    Ok(())
+}
+
 pub(crate) struct Handler(pub(crate) Arc<Witness>, pub(crate) Dispatcher);
 
 impl Echo for Handler {
@@ -151,6 +166,17 @@ impl Echo for Handler {
             self.1.spawn_task(move || reading);
         }
         Ok(EchoResponse { payload: request.payload })
+    }
+
+    async fn join(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
+        let payload = Bytes::copy_from_slice(cx.metadata().get_bytes(ORDER).unwrap());
+        let order = Order::of(&EchoRequest { payload, ..EchoRequest::default() }).unwrap();
+        let _running = self.0.held.clone();
+        self.0.begin(order);
+        // A task of its own goes on reading when the server has dropped the handler.
+        let (done, result) = tokio::sync::oneshot::channel();
+        self.1.spawn_task(move || async move { _ = done.send(read_upload(order, all).await) });
+        result.await.unwrap().map(|()| EchoResponse::default())
     }
 
     async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {

@@ -14,6 +14,8 @@ pub(crate) enum Act {
     Slow,
     /// A typed stream from the server.
     Download,
+    /// Typed streams to the server, whose handlers may be slow to read them.
+    Upload,
     /// Messages on the byte stream, which is opened if necessary.
     Write,
     Close,
@@ -34,6 +36,8 @@ pub(crate) enum Act {
     /// One direction of a socket is held back for up to several seconds.
     HoldMain,
     HoldSide,
+    /// A balancer forgets a side connection on which nothing is under way. It drops its bytes for a while, and then resets it.
+    ForgetSide,
     /// A main connection stalls for good inside the proxy.
     Stall,
     Sleep,
@@ -55,6 +59,8 @@ pub(crate) struct Settings {
     pub(crate) max_age: Option<Duration>,
     pub(crate) max_age_grace: Option<Duration>,
     pub(crate) max_concurrency: Option<usize>,
+    /// The server has room for only a few unread uploads, and its handlers stall while they read them.
+    pub(crate) has_small_quota: bool,
     pub(crate) has_short_timeouts: bool,
     pub(crate) has_short_send_queue: bool,
     pub(crate) flows: usize,
@@ -83,9 +89,9 @@ impl Settings {
             [Refuse, CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)),
         );
         // Only a concurrent server has side connections for calls.
-        acts.extend([CutSide, HoldSide].into_iter().filter(|_| is_concurrent && one_in(3)));
+        acts.extend([CutSide, HoldSide, ForgetSide].into_iter().filter(|_| is_concurrent && one_in(3)));
         // These would bring a concurrent server's workers into play, which run in real time.
-        acts.extend([Slow, Slow, Restart, Restart, Kill].into_iter().filter(|_| !is_concurrent && one_in(3)));
+        acts.extend([Slow, Slow, Upload, Restart, Restart, Kill].into_iter().filter(|_| !is_concurrent && one_in(3)));
 
         let max_age = one_in(3).then(|| Duration::from_millis(40) + time(20));
 
@@ -99,6 +105,7 @@ impl Settings {
             max_age,
             max_age_grace: (max_age.is_some() && one_in(3)).then(|| Duration::from_millis(40) + time(17)),
             max_concurrency: (acts.contains(&Slow) && one_in(2)).then(|| fastrand::usize(2..6)),
+            has_small_quota: acts.contains(&Upload) && fastrand::bool(),
             has_short_timeouts: fastrand::bool(),
             has_short_send_queue: fastrand::bool(),
             flows: fastrand::usize(..4),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use testkit::echo::{EchoClient, EchoRequest, EchoServer};
-use ucrpc::transport::{ConnectionConfig, ListenConfig, spawn_local};
+use ucrpc::transport::{ConnectionConfig, ListenConfig, PoolConfig, spawn_local};
 use ucrpc::{Backoff, BudgetConfig, Channel, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server};
 
 use crate::clock;
@@ -21,6 +21,8 @@ pub(crate) const AMPLE: Duration = Duration::from_secs(40);
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// `docs/overload.md` allows this much time after the grace period, for closing the connections.
 const CLOSING: Duration = Duration::from_secs(5);
+/// `docs/deploying.md` asks for four times the largest frame.
+const SMALL_QUOTA: u64 = 2_500_000;
 
 pub(crate) struct World {
     pub(crate) settings: Settings,
@@ -73,7 +75,10 @@ impl World {
     fn new(settings: Settings) -> Self {
         ucrpc::raw::__private::force_flows(settings.flows);
         let config = DispatcherConfig::default().ucx(false).shared_memory(settings.has_faster);
-        let [clients, servers] = [config.clone(), config].map(|config| LocalDispatcher::new(config).unwrap());
+        let pool = PoolConfig::default();
+        let pool = if settings.has_small_quota { pool.receive_quota(SMALL_QUOTA) } else { pool };
+        let [clients, servers] =
+            [config.clone(), config.pool(pool)].map(|config| LocalDispatcher::new(config).unwrap());
         let (witness, network, paused_until, server, stopping) = Default::default();
         Self { settings, witness, network, paused_until, server, stopping, clients, servers }
     }
@@ -107,6 +112,10 @@ impl World {
         server =
             settings.max_age_grace.into_iter().fold(server, |server, grace| server.max_connection_age_grace(grace));
         server = settings.max_concurrency.into_iter().fold(server, |server, most| server.max_concurrency(most));
+        if settings.has_small_quota {
+            // The quota always leaves room for one message of this length.
+            server = server.max_message(1 << 20);
+        }
         let server = server.listen("auto://127.0.0.1:0").start().unwrap();
         let port = server.address().host_port().unwrap().port;
 

@@ -45,14 +45,19 @@ async fn an_upload_that_breaks_off_never_looks_complete() {
 
 #[tokio::test]
 async fn ucrpc_counts_such_an_upload_as_cancelled() {
-    let (server, address) = start(builder());
+    let (server, address) = start(builder().measure_latency(true));
     let (mut sender, requests) = Streaming::channel(1);
     let mut replies = MirrorClient::new(channel(address)).chat(requests).await.unwrap();
     sender.send(note("one")).await.unwrap();
     soon(replies.next()).await.unwrap().unwrap();
     drop(replies);
-    PATIENTLY.until("the call ends", || server.stats().running == 0).await;
-    assert_eq!(server.stats().cancelled, 1, "{:?}", server.stats());
+    // The handler may be dropped, or end by itself with the error of its requests. The method's outcome is the same.
+    let outcomes = || {
+        let methods = server.monitor().activity().methods;
+        Vec::from_iter(methods.into_iter().map(|chat| (chat.succeeded, Vec::from_iter(chat.errors))))
+    };
+    PATIENTLY.until("the call ends", || outcomes().iter().any(|outcome| *outcome != (0, Vec::new()))).await;
+    assert_eq!(outcomes(), [(0, vec![(Some(Code::ECANCELED), 1)])]);
 }
 
 #[tokio::test]
