@@ -42,6 +42,8 @@ pub(crate) enum Perf {
     #[command(after_help = client::HELP)]
     Client(Box<Client>),
     /// Compares the transports of this machine with baselines, or with --addr RDMA and TCP to another host
+    ///
+    /// Where it may, as root does, it runs with nice -10, so that other work disturbs it less.
     #[command(after_help = crate::compare::HELP)]
     Compare(Box<Compare>),
     /// One side of a baseline, for `perf compare`
