@@ -17,7 +17,7 @@ use ucrpc_rpc::{
     server::{Activity, Monitor, ServerStats},
 };
 use ucrpc_transport::__private::Mutex;
-use ucrpc_transport::{__private::HeldBytes, Pool, Transport, log};
+use ucrpc_transport::{__private::HeldBytes, Pool, log};
 
 use self::family::{Family, Labels, and, family};
 pub(crate) use self::{
@@ -83,6 +83,7 @@ fn collect(server: &Monitor, channels: &[(String, Channel)]) -> Vec<Family> {
         all.push(field("server", name, help).with([(Labels::new(), value)]));
     }
     connections(server, &mut all);
+    all.extend(traffic(server));
     let fallbacks = server.fallbacks().into_iter().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
     let help = "Clients that got TCP although they had asked for something faster.";
     all.push(family("fallbacks_total", help, COUNTER).with(fallbacks));
@@ -146,14 +147,7 @@ fn connections(server: &Monitor, all: &mut Vec<Family>) {
     let (mut open, mut stalled) = (BTreeMap::new(), BTreeMap::new());
     for connection in server.connections() {
         let Some(info) = connection.info() else { continue };
-        let transport = match info.transport {
-            Transport::Ucx(_) => "ucx",
-            Transport::Tcp => "tcp",
-            Transport::Unix => "unix",
-            Transport::SharedMemory => "shm",
-            _ => "mem",
-        };
-        *open.entry((transport, info.framing.unwrap_or("ucrpc"))).or_default() += 1;
+        *open.entry((info.transport.label(), info.framing.unwrap_or("ucrpc"))).or_default() += 1;
         if let Some(stall) = connection.stalled() {
             *stalled.entry(stall.to_string()).or_default() += 1;
         }
@@ -165,6 +159,16 @@ fn connections(server: &Monitor, all: &mut Vec<Family>) {
     all.push(family("connections", "Open connections of clients.", GAUGE).with(open));
     let stalled = stalled.into_iter().map(|(reason, count)| (vec![("reason", reason)], count));
     all.push(family("stalled_connections", "Connections on which data waits and nothing moves.", GAUGE).with(stalled));
+}
+
+fn traffic(server: &Monitor) -> [Family; 2] {
+    let mut received = family("server_received_bytes_total", "Bytes from clients, in all protocols.", COUNTER);
+    let mut sent = family("server_sent_bytes_total", "Bytes to clients, in all protocols.", COUNTER);
+    for (transport, bytes) in server.traffic() {
+        received.add(vec![("transport", transport.to_owned())], bytes.0 as f64);
+        sent.add(vec![("transport", transport.to_owned())], bytes.1 as f64);
+    }
+    [received, sent]
 }
 
 fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {

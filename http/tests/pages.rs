@@ -97,6 +97,28 @@ fn calls_and_pages_use_one_port() {
 }
 
 #[test]
+fn bytes_count_once_by_transport_also_after_their_connection_has_ended() {
+    const MIB: u64 = 1 << 20;
+    let server = builder().concurrent(true).protocol(Http::new()).start().unwrap();
+    let channel = Channel::builder(format!("tcp://{}", socket_address(&server))).connect_lazy().unwrap();
+    for _ in 0..20 {
+        util::saying(&channel, &"x".repeat(MIB as usize)).attachment(vec![0; MIB as usize]).blocking().unwrap();
+    }
+    assert_eq!(server.stats().side_connections, 1);
+    let mebibytes = || Vec::from_iter(server.monitor().traffic().map(|(by, (up, down))| (by, up / MIB, down / MIB)));
+    eventually("the last response counts", || holds(mebibytes() == [("tcp", 40, 20)], mebibytes));
+    drop(channel);
+    eventually("the connection ends", || server.monitor().connections().is_empty());
+
+    let metrics = get(&server, "/metrics");
+    let value = |name| {
+        let prefix = format!("ucrpc_server_{name}_bytes_total{{transport=\"tcp\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&prefix)?.parse::<u64>().ok()).map(|bytes| bytes / MIB)
+    };
+    assert_eq!(["received", "sent"].map(value), [Some(40), Some(20)], "{metrics}");
+}
+
+#[test]
 fn a_connection_says_why_it_is_not_faster() {
     let server = start();
     let clients = ["auto", "tcp"].map(|scheme| {

@@ -46,6 +46,21 @@ struct Tasks {
     accepted: u64,
     /// Clients that got TCP although they had asked for something faster, by reason.
     fallbacks: BTreeMap<&'static str, u64>,
+    /// The bytes of the connections that have ended.
+    ended: Traffic,
+}
+
+/// The bytes that were received and sent, by the label of their transport.
+type Traffic = BTreeMap<&'static str, (u64, u64)>;
+
+impl Client {
+    fn add_to(&self, traffic: &mut Traffic) {
+        let Some(info) = self.connection.info() else { return };
+        let stats = self.connection.stats();
+        let (received, sent) = traffic.entry(info.transport.label()).or_default();
+        *received += stats.bytes_received;
+        *sent += stats.bytes_sent;
+    }
 }
 
 /// The phase of a server, and everything that has to end before it has stopped.
@@ -95,6 +110,14 @@ impl Life {
     /// How many clients got TCP although they had asked for something faster, by reason.
     pub(crate) fn fallbacks(&self) -> Vec<(&'static str, u64)> {
         self.tasks.lock().fallbacks.iter().map(|(reason, count)| (*reason, *count)).collect()
+    }
+
+    /// The bytes of all connections so far. The lock keeps one that ends meanwhile from counting twice, or not at all.
+    pub(crate) fn traffic(&self) -> Traffic {
+        let tasks = self.tasks.lock();
+        let mut traffic = tasks.ended.clone();
+        tasks.running.iter().flat_map(|(_, task)| &task.client).for_each(|client| client.add_to(&mut traffic));
+        traffic
     }
 
     /// The open connections.
@@ -185,6 +208,7 @@ impl Drop for Ticket {
         let own = tasks.running.remove(self.key);
         if let Some(client) = &own.client {
             tasks.keys.remove(&client.connection.id());
+            client.add_to(&mut tasks.ended);
         }
         let is_last = tasks.running.is_empty();
         drop((tasks, own));

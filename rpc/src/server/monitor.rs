@@ -80,6 +80,11 @@ impl Monitor {
         self.server.life.fallbacks()
     }
 
+    /// The bytes that the server has received and sent since its start, by [transport](ucrpc_transport::Transport::label).
+    pub fn traffic(&self) -> impl Iterator<Item = (&'static str, (u64, u64))> + use<> {
+        self.server.life.traffic().into_iter()
+    }
+
     /// The latencies of each method. Empty without [`measure_latency`](super::ServerBuilder::measure_latency).
     pub fn latencies(&self) -> Vec<MethodLatency> {
         self.server.latencies.as_ref().map(|latencies| latencies.snapshot()).unwrap_or_default()

@@ -20,6 +20,19 @@ pub enum Transport {
     Mem,
 }
 
+impl Transport {
+    /// The name that metrics have: `ucx`, `tcp`, `unix`, `shm` or `mem`.
+    pub fn label(&self) -> &'static str {
+        match self {
+            Self::Ucx(_) => "ucx",
+            Self::Tcp => "tcp",
+            Self::Unix => "unix",
+            Self::SharedMemory => "shm",
+            Self::Mem => "mem",
+        }
+    }
+}
+
 impl fmt::Display for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
