@@ -1,13 +1,12 @@
 //! Sends typed details with an error, and reads them on the client, over ucrpc's protocol and over gRPC.
 //!
 //! The details travel as in gRPC's richer error model: a `google.rpc.Status` in the metadata `grpc-status-details-bin`.
-//! Your own program needs the crate `prost`, and `ucrpc-http` with its feature `grpc` for gRPC's number of the code.
 
 use std::error::Error;
 
 use prost::{Message, Name};
-use ucrpc::{CallContext, Server, Status, prost_types::Any};
-use ucrpc_http::{GrpcChannel, GrpcCode, Http};
+use ucrpc::{CallContext, Server, Status};
+use ucrpc_http::{GrpcChannel, Http};
 
 #[allow(unreachable_pub, reason = "generated code is public")]
 mod hello {
@@ -19,21 +18,7 @@ use hello::{
     greeter_server::{Greeter, GreeterServer},
 };
 
-/// gRPC carries a binary value only if its key ends in `-bin`.
-const DETAILS_KEY: &str = "grpc-status-details-bin";
-
-/// `google.rpc.Status`. These three messages could also be generated from Google's `.proto` files.
-#[derive(Clone, PartialEq, Message)]
-struct RichStatus {
-    #[prost(int32, tag = "1")]
-    code: i32,
-    #[prost(string, tag = "2")]
-    message: String,
-    #[prost(message, repeated, tag = "3")]
-    details: Vec<Any>,
-}
-
-/// `google.rpc.BadRequest`, one of the standard details.
+/// `google.rpc.BadRequest`, one of the standard details. It could also be generated from Google's `.proto` files.
 #[derive(Clone, PartialEq, Message)]
 struct BadRequest {
     #[prost(message, repeated, tag = "1")]
@@ -52,27 +37,6 @@ struct FieldViolation {
 impl Name for BadRequest {
     const NAME: &str = "BadRequest";
     const PACKAGE: &str = "google.rpc";
-
-    fn type_url() -> String {
-        format!("type.googleapis.com/{}", Self::full_name())
-    }
-}
-
-/// Adds a detail to an error that has none yet.
-fn with_detail<T: Name>(status: Status, detail: &T) -> Status {
-    // Clients of gRPC expect the same code and text here as in the error itself.
-    let rich = RichStatus {
-        code: GrpcCode::of(&status) as i32,
-        message: status.message().to_owned(),
-        details: vec![Any { type_url: T::type_url(), value: detail.encode_to_vec() }],
-    };
-    status.with_metadata(DETAILS_KEY, rich.encode_to_vec())
-}
-
-/// Returns the first detail of this type. Errors that do not come from the handler, such as a timeout, have none.
-fn detail<T: Name + Default>(status: &Status) -> Option<T> {
-    let rich = RichStatus::decode(status.metadata().get_bytes(DETAILS_KEY)?.clone()).ok()?;
-    rich.details.iter().find_map(|any| any.to_msg().ok())
 }
 
 struct Hello;
@@ -82,7 +46,7 @@ impl Greeter for Hello {
         if request.name.is_empty() {
             let violation = FieldViolation { field: "name".into(), description: "must not be empty".into() };
             let status = Status::invalid_argument("the request is not valid");
-            return Err(with_detail(status, &BadRequest { field_violations: vec![violation] }));
+            return Err(status.with_detail(&BadRequest { field_violations: vec![violation] }));
         }
         Ok(HelloReply { greeting: format!("Hello, {}!", request.name) })
     }
@@ -90,7 +54,7 @@ impl Greeter for Hello {
 
 fn explain(protocol: &str, status: &Status) {
     println!("{protocol}: {status}");
-    for violation in detail::<BadRequest>(status).unwrap_or_default().field_violations {
+    for violation in status.detail::<BadRequest>().unwrap_or_default().field_violations {
         println!("  {} {}", violation.field, violation.description);
     }
 }

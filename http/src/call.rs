@@ -1,7 +1,6 @@
 //! What calls over gRPC and with JSON have in common.
 
 pub(crate) mod arriving;
-pub(crate) mod codes;
 pub(crate) mod headers;
 
 use std::pin::pin;

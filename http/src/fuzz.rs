@@ -69,7 +69,7 @@ fn check_headers(bytes: &[u8]) -> bool {
     if let Some(end) = status::read(&arrived) {
         let mut sent = HeaderMap::new();
         status::write(&end, &mut sent);
-        let codes = |status: ucrpc_rpc::Status| (status.code(), crate::GrpcCode::of(&status));
+        let codes = |status: ucrpc_rpc::Status| (status.code(), status.kind());
         assert_eq!(status::read(&sent).map(|end| end.map_err(codes)), Some(end.map_err(codes)));
     }
     let Ok(heading) = headers::heading("grpc", &arrived) else { return false };

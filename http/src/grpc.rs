@@ -19,7 +19,6 @@ use hyper::{
 
 pub use self::{
     channel::{GrpcCall, GrpcChannel, GrpcChannelBuilder},
-    status::GrpcCode,
     trailers::GrpcTrailers,
 };
 pub(crate) use self::{reflection::Reflection, server::serve};

@@ -15,7 +15,7 @@ use hyper::{
 };
 use ucrpc_json::Dialect;
 use ucrpc_rpc::{
-    Code, Deadline, Status,
+    Code, Deadline, GrpcCode, Status,
     call::{Reply, ResponseParts},
     codec::CompressType,
     server::{Calls, Monitor, NewCall},
@@ -23,7 +23,7 @@ use ucrpc_rpc::{
 
 use self::convert::{Converter, LENIENT, Schemas};
 use crate::{
-    call::{self, arriving::Arriving, codes, headers},
+    call::{self, arriving::Arriving, headers},
     outcomes,
 };
 
@@ -55,9 +55,23 @@ fn grpc_outcome(status: &Status) -> Option<(&'static str, u16)> {
     outcomes::of_grpc(number.parse().ok()?)
 }
 
+fn http_status(code: Code) -> u16 {
+    match code.kind() {
+        _ if code == Code::EMSGSIZE => 413,
+        GrpcCode::InvalidArgument => 400,
+        GrpcCode::Unauthenticated => 401,
+        GrpcCode::PermissionDenied => 403,
+        GrpcCode::NotFound | GrpcCode::Unimplemented => 404,
+        GrpcCode::AlreadyExists => 409,
+        GrpcCode::ResourceExhausted | GrpcCode::Unavailable => 503,
+        GrpcCode::DeadlineExceeded => 504,
+        _ => 500,
+    }
+}
+
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        let http = grpc_outcome(&status).map_or(codes::row(status.code()).1, |(_, http)| http);
+        let http = grpc_outcome(&status).map_or(http_status(status.code()), |(_, http)| http);
         Self(StatusCode::from_u16(http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), status)
     }
 }

@@ -88,9 +88,12 @@ use ucrpc_rpc::{Protocol, server::Monitor};
 use ucrpc_transport::{Connection, framing::Framer};
 
 pub use self::config::Http;
-#[cfg(feature = "grpc")]
-pub use self::grpc::{GrpcCall, GrpcChannel, GrpcChannelBuilder, GrpcCode, GrpcTrailers};
 use self::{http1::Http1, visit::Visit};
+#[cfg(feature = "grpc")]
+pub use {
+    self::grpc::{GrpcCall, GrpcChannel, GrpcChannelBuilder, GrpcTrailers},
+    ucrpc_rpc::GrpcCode,
+};
 
 impl Protocol for Http {
     fn framer(&self) -> Arc<dyn Framer> {

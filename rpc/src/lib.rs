@@ -61,5 +61,5 @@ pub use place::{IntoAddress, Place};
 pub use server::Server;
 pub use server::protocol::Protocol;
 pub use service::Service;
-pub use status::{Code, Origin, Status};
+pub use status::{Code, GrpcCode, Origin, Status};
 pub use streaming::Streaming;

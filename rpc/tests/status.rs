@@ -6,7 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use ucrpc_rpc::call::{Deadline, Inherited, Metadata};
-use ucrpc_rpc::{Code, Origin, Status};
+use ucrpc_rpc::{Code, GrpcCode, Origin, Status};
 use ucrpc_transport::ErrorKind;
 
 #[test]
@@ -61,6 +61,49 @@ fn unknown_codes_are_kept() {
     assert_eq!(Status::from(Code::ELIMIT).to_string(), "server is at its limit");
     assert_eq!(Status::new(Code::ELIMIT, "50 calls").to_string(), "server is at its limit: 50 calls");
     assert!(size_of::<Status>() <= 40, "small enough to be moved about");
+}
+
+#[test]
+fn each_constructor_has_grpcs_number() {
+    // In the order of google/rpc/code.proto, from 1 on.
+    let all: [fn(&'static str) -> Status; 16] = [
+        Status::cancelled,
+        Status::unknown,
+        Status::invalid_argument,
+        Status::deadline_exceeded,
+        Status::not_found,
+        Status::already_exists,
+        Status::permission_denied,
+        Status::resource_exhausted,
+        Status::failed_precondition,
+        Status::aborted,
+        Status::out_of_range,
+        Status::unimplemented,
+        Status::internal,
+        Status::unavailable,
+        Status::data_loss,
+        Status::unauthenticated,
+    ];
+    assert_eq!(all.map(|new| new("text").kind() as usize), std::array::from_fn(|at| at + 1));
+    assert_eq!(Status::from(Code::ECONNRESET).kind(), GrpcCode::Unavailable);
+    assert_eq!(Status::from(Code::from_wire(4242)).kind(), GrpcCode::Internal);
+    let other_code = Status::not_found("").with_all_metadata(Status::aborted("").metadata().clone());
+    assert_eq!(other_code.kind(), GrpcCode::NotFound);
+}
+
+#[test]
+fn details_have_the_bytes_of_googles_status() {
+    let delay = prost_types::Duration { seconds: 5, nanos: 0 };
+    let status = Status::aborted("no").with_detail(&delay);
+    let expected = b"\x08\x0a\x12\x02no\x1a\x32\x0a\x2ctype.googleapis.com/google.protobuf.Duration\x12\x02\x08\x05";
+    assert_eq!(status.metadata().get_bytes("grpc-status-details-bin").unwrap(), &expected[..]);
+    assert_eq!(status.detail::<prost_types::Timestamp>(), None);
+
+    let status = status.with_detail(&"second".to_owned()).with_detail(&vec![0_u8; Metadata::MAX_ENTRY]);
+    assert_eq!((status.detail(), status.detail()), (Some(delay), Some("second".to_owned())));
+    assert_eq!(status.detail::<Vec<u8>>(), None, "it is too long");
+    let damaged = status.with_metadata("grpc-status-details-bin", &expected[..20]);
+    assert_eq!(damaged.detail::<prost_types::Duration>(), None);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 use ucrpc_rpc::__private::{MessageBatch, server_stopping};
 use ucrpc_rpc::{__private::decode_request_message, Status, call::ResponseParts, server::Monitor};
 
-use super::{GrpcCode, answer::Answer, health, messages::Messages};
+use super::{answer::Answer, health, messages::Messages};
 
 pub(super) fn is_called(service: &str, method: &str) -> bool {
     matches!(service, "grpc.reflection.v1.ServerReflection" | "grpc.reflection.v1alpha.ServerReflection")
@@ -43,8 +43,9 @@ impl Reflection {
             let Request { host, question } = decode_request_message(request.clone())?;
             let found = index.find(question.ok_or_else(|| Status::invalid_argument("the request asks nothing"))?);
             let text = "not found: a service has its schema after ucrpc_build's descriptors(true)";
-            let found =
-                found.or_else(|| Some(Found::Error(Failure { code: GrpcCode::NotFound as i32, text: text.into() })));
+            let found = found.or_else(|| {
+                Some(Found::Error(Failure { code: ucrpc_rpc::GrpcCode::NotFound as i32, text: text.into() }))
+            });
             answer.send(MessageBatch::of(&Response { host, request, found })).await?;
         }
     }

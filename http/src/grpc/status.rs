@@ -1,21 +1,15 @@
 //! A call's status as gRPC's trailers.
 
-use std::{
-    borrow::Cow,
-    sync::atomic::{AtomicBool, Ordering},
-};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::{
     HeaderMap,
     header::{HeaderName, HeaderValue},
 };
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
-use ucrpc_rpc::{Code, Origin, Status};
+use ucrpc_rpc::{Code, GrpcCode, Origin, Status};
 
-use crate::call::{
-    codes::{ROWS, row},
-    headers::{self, ERROR_CODE, read_metadata, write_error},
-};
+use crate::call::headers::{self, ERROR_CODE, read_metadata, write_error};
 
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -29,93 +23,6 @@ const SHORT_TEXT: usize = 256;
 const ROOM: usize = (8 << 10) - 256;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// gRPC's error codes. Most of them have a constructor in [`Status`]. This is for the five that have none:
-///
-/// ```
-/// # use ucrpc_http::GrpcCode;
-/// let status = GrpcCode::FailedPrecondition.status("the bucket is not empty");
-/// assert_eq!(GrpcCode::of(&status), GrpcCode::FailedPrecondition);
-/// ```
-///
-/// In ucrpc's protocol these five travel as `EINTERNAL` with the metadata `grpc-status`, and load balancers do not count them
-/// against the server. With JSON, `Aborted` becomes the HTTP status 409, `FailedPrecondition` and `OutOfRange` become 400, and
-/// `Unknown` and `DataLoss` become 500.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum GrpcCode {
-    /// The caller gave up.
-    Cancelled = 1,
-    /// An error of which nothing more is known.
-    Unknown = 2,
-    /// The request makes no sense.
-    InvalidArgument = 3,
-    /// The time for the call is over.
-    DeadlineExceeded = 4,
-    /// What the request names does not exist.
-    NotFound = 5,
-    /// What the request would create exists.
-    AlreadyExists = 6,
-    /// The caller may not do this.
-    PermissionDenied = 7,
-    /// A limit is reached.
-    ResourceExhausted = 8,
-    /// The server is not in the state that the request needs.
-    FailedPrecondition = 9,
-    /// The call has lost against another one.
-    Aborted = 10,
-    /// The request goes beyond an end.
-    OutOfRange = 11,
-    /// The server does not have the method.
-    Unimplemented = 12,
-    /// The server has a defect.
-    Internal = 13,
-    /// Another attempt may succeed.
-    Unavailable = 14,
-    /// Data is lost or corrupt.
-    DataLoss = 15,
-    /// The server does not know who the caller is.
-    Unauthenticated = 16,
-}
-
-impl GrpcCode {
-    /// The code with this number. [`Self::Unknown`] if there is none.
-    pub fn from_number(number: u8) -> Self {
-        let all = [
-            Self::Cancelled,
-            Self::Unknown,
-            Self::InvalidArgument,
-            Self::DeadlineExceeded,
-            Self::NotFound,
-            Self::AlreadyExists,
-            Self::PermissionDenied,
-            Self::ResourceExhausted,
-            Self::FailedPrecondition,
-            Self::Aborted,
-            Self::OutOfRange,
-            Self::Unimplemented,
-            Self::Internal,
-            Self::Unavailable,
-            Self::DataLoss,
-            Self::Unauthenticated,
-        ];
-        all.into_iter().find(|code| *code as u8 == number).unwrap_or(Self::Unknown)
-    }
-
-    /// The code that gRPC's clients get for a status, or that a gRPC server has sent.
-    pub fn of(status: &Status) -> Self {
-        let kept = status.metadata().get(STATUS.as_str()).filter(|_| status.code() == Code::EINTERNAL);
-        Self::from_number(kept.and_then(|number| number.parse().ok()).unwrap_or(row(status.code()).0))
-    }
-
-    /// A status that gRPC's clients get with this code. If ucrpc has no such code, it is [`Code::EINTERNAL`] with the
-    /// metadata `grpc-status`, so that a gateway passes it on.
-    pub fn status(self, message: impl Into<Cow<'static, str>>) -> Status {
-        match ROWS.iter().find(|(number, ..)| *number == self as u8) {
-            Some((_, _, codes)) => Status::new(codes[0], message),
-            None => Status::internal(message).with_metadata(STATUS.as_str(), (self as u8).to_string()),
-        }
-    }
-}
-
 /// Adds the status to a call's other trailers. Its text gets the room that they leave.
 pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
     let Err(status) = result else {
@@ -125,7 +32,7 @@ pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
         trailers.insert(&STATUS, HeaderValue::from_static("0"));
         return;
     };
-    trailers.insert(&STATUS, (GrpcCode::of(status) as u16).into());
+    trailers.insert(&STATUS, (status.kind() as u16).into());
     write_error(status, trailers);
     let room = room_beside(trailers).map_or(SHORT_TEXT, |room| room.min(MAX_TEXT));
     if let Some(text) = escaped(status.message(), room) {
@@ -172,7 +79,7 @@ pub(crate) fn read(trailers: &HeaderMap) -> Option<Result<(), Status>> {
     };
     let text = trailers.get(&MESSAGE).map(|text| percent_decode(text.as_bytes()).decode_utf8_lossy().into_owned());
     let exact = trailers.get(ERROR_CODE).and_then(|number| number.to_str().ok()?.parse().ok()).map(Code::from_wire);
-    let status = match exact.filter(|exact| row(*exact).0 == code as u8) {
+    let status = match exact.filter(|exact| exact.kind() == code) {
         Some(exact) => Status::new(exact, text.unwrap_or_default()),
         None => code.status(text.unwrap_or_default()),
     };

@@ -23,9 +23,8 @@ pub type ErrorCounts = BTreeMap<Option<Code>, u64>;
 /// The key of an error in [`ErrorCounts`].
 #[cold]
 pub(super) fn counted_code(status: &Status) -> Code {
-    let kept = status.metadata().get("grpc-status").filter(|_| status.code() == Code::EINTERNAL);
-    let other = kept.and_then(|number| number.parse().ok()).filter(|number| matches!(number, 1..=12 | 14..=16));
-    other.map_or(status.code(), grpc_key)
+    let other = status.kept_kind().filter(|kind| *kind != crate::GrpcCode::Internal);
+    other.map_or(status.code(), |kind| grpc_key(kind as i32))
 }
 
 fn grpc_key(number: i32) -> Code {

@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{
     __private::LateMetadata,
-    Code, Metadata, Origin, Status,
+    Code, GrpcCode, Metadata, Origin, Status,
     call::{CallOptions, CallStats, MethodName, RawResponse},
     client::RawCall,
     streaming::RawRequests,
@@ -34,7 +34,7 @@ use super::{
 use crate::{
     call::headers::read_metadata,
     grpc::{
-        GrpcCode, is_grpc,
+        is_grpc,
         messages::{self, Messages},
         status,
     },

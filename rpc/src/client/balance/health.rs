@@ -143,7 +143,7 @@ pub(crate) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
         // The server may notice the deadline first. That is not an answer in time either.
         Code::ERPCTIMEDOUT | Code::ERESPONSE => Outcome::Failed,
         // With that entry, it stands for a code of gRPC that we lack, such as `Aborted`.
-        Code::EINTERNAL if status.metadata().get("grpc-status").is_none() => Outcome::Failed,
+        Code::EINTERNAL if status.kept_kind().is_none() => Outcome::Failed,
         Code::EAGAIN | Code::ENOSERVICE | Code::ENOMETHOD => Outcome::Unavailable,
         _ if status.is_refusal() => Outcome::Refused,
         _ => Outcome::Rejected,

@@ -10,7 +10,8 @@ use crate::{
 
 impl Failure for Status {
     fn new(code: u32, text: String) -> Self {
-        GrpcCode::from_number(code as u8).status(text)
+        let status = GrpcCode::from_number(code as u8).status(text);
+        if status.message() == "with a detail" { status.with_detail(&code) } else { status }
     }
 }
 

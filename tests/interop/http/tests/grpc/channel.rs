@@ -61,7 +61,7 @@ async fn codes(client: &Client) {
         assert_eq!(notes.next().await, Some(Ok(note(ODD_TEXT))));
         let early = client.join(only(asked.clone())).await.unwrap_err();
         for status in [client.echo(asked).await.unwrap_err(), notes.next().await.unwrap().unwrap_err(), early] {
-            let got = (GrpcCode::of(&status) as u32, status.code().name(), status.message());
+            let got = (status.kind() as u32, status.code().name(), status.message());
             assert_eq!(got, (fail, Some(code), ODD_TEXT));
         }
     }

@@ -73,6 +73,21 @@ async fn each_failed_call_is_counted_once_with_its_code() {
 }
 
 #[tokio::test]
+async fn each_kind_and_its_detail_arrive_in_both_protocols() {
+    let (server, address) = start(builder());
+    let own = MirrorClient::connect(server.address()).await.unwrap();
+    let grpc = MirrorClient::new(channel(address));
+    for fail in 1..=16 {
+        let asked = Note { fail, ..note("with a detail") };
+        let mut replies = own.repeat(asked.clone()).await.unwrap();
+        let of_stream = (&mut replies).try_collect::<Vec<_>>().await.unwrap_err();
+        for status in [own.echo(asked.clone()).await.unwrap_err(), grpc.echo(asked).await.unwrap_err(), of_stream] {
+            assert_eq!((status.kind() as u32, status.detail()), (fail, Some(fail)), "{status:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_codes_that_only_grpc_has_move_no_key_of_a_ring() {
     let servers = [(); 3].map(|()| start(builder()));
     let list = servers.iter().map(|(_, address)| format!("tcp://{address}")).collect::<Vec<_>>().join(",");
