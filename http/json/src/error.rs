@@ -1,6 +1,6 @@
 //! Errors, and the place in a message to which they refer.
 
-use std::fmt;
+use std::{collections::TryReserveError, fmt};
 
 use prost_reflect::MessageDescriptor;
 
@@ -48,6 +48,13 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
+impl From<TryReserveError> for Error {
+    #[cold]
+    fn from(error: TryReserveError) -> Self {
+        Self::new(error)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum Step<'a> {
     Field(&'a str),
@@ -69,6 +76,11 @@ impl<'a> Place<'a> {
 
     pub(crate) fn error(&self, reason: impl fmt::Display) -> Error {
         if self.last.is_none() { Error::new(reason) } else { Error::new(format_args!("{self}: {reason}")) }
+    }
+
+    /// The error for a message at this place that lacks the required field `name`.
+    pub(crate) fn missing(&self, name: &str) -> Error {
+        Error::new(format_args!("the required field {} is missing", self.then(Step::Field(name))))
     }
 
     pub(crate) fn no_form(&self, reason: impl fmt::Display) -> Error {

@@ -6,16 +6,16 @@
 
 #![forbid(unsafe_code)]
 
+mod dialect;
 mod error;
-mod numbers;
 mod read;
 mod records;
 mod schema;
 mod write;
 
 pub use self::{
+    dialect::Dialect,
     error::Error,
     read::{read, values},
-    schema::Dialect,
     write::{Layout, write},
 };

@@ -79,12 +79,8 @@ impl<'a> Record<'a> {
     }
 }
 
-/// The records in pieces of a message, up to the first one that is corrupt.
-pub(crate) fn records<'a>(pieces: &[&'a [u8]]) -> impl Iterator<Item = Record<'a>> {
-    pieces.iter().copied().flat_map(|mut rest| std::iter::from_fn(move || take_unless_empty(&mut rest)))
-}
-
-fn take_unless_empty<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
+/// The records in `rest`, up to the first one that is corrupt.
+pub(crate) fn records(mut rest: &[u8]) -> impl Iterator<Item = Record<'_>> {
     // At the end, prost would allocate an error.
-    if rest.is_empty() { None } else { Record::take(rest) }
+    std::iter::from_fn(move || if rest.is_empty() { None } else { Record::take(&mut rest) })
 }

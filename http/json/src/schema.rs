@@ -1,154 +1,297 @@
 //! What both directions need to know about types and fields.
+//!
+//! prost-reflect's descriptors hash a name or count a reference for nearly every question, which costs more than converting a value.
+//! So the answers are put into tables when a type is first used.
+
+pub(crate) mod pools;
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prost::encoding::WireType;
-use prost_reflect::{
-    Cardinality, DescriptorPool, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor,
-};
+use prost_reflect::{DescriptorPool, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, MessageDescriptor};
+use rustc_hash::FxHashMap;
 
-use crate::error::{Error, Place, Step};
+use crate::dialect::Dialect;
 
-/// The flavour of JSON. Each one reads both spellings of a name, and integers as numbers or as strings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dialect {
-    /// Names are as in the `.proto` file, and 64-bit integers are numbers.
-    Brpc,
-    /// As `Brpc`, but unknown fields are ignored, and the last value of a repeated key counts. All others refuse both.
-    Lenient,
-    /// Names are in camel case, and 64-bit integers are strings.
-    Protobuf,
-    /// As `Protobuf`, for a person at a terminal. Fields with default values are written, and a value that has no form in JSON is
-    /// written as an object with its fields.
-    Tool,
+/// The tables for the types of one pool. Only the schema chooses the keys of their maps, so a peer cannot cause collisions.
+pub(crate) struct Schema {
+    pool: DescriptorPool,
+    /// The index in `messages` for each full name.
+    ids: FxHashMap<Box<str>, usize>,
+    messages: Vec<(MessageDescriptor, OnceLock<Box<Message>>)>,
+    enums: Mutex<FxHashMap<Box<str>, Arc<Enum>>>,
 }
 
-impl Dialect {
-    pub(crate) fn is_brpc(self) -> bool {
-        matches!(self, Self::Brpc | Self::Lenient)
+impl Schema {
+    fn new(pool: &DescriptorPool) -> Self {
+        Self {
+            pool: pool.clone(),
+            ids: pool.all_messages().enumerate().map(|(id, message)| (message.full_name().into(), id)).collect(),
+            messages: pool.all_messages().map(|message| (message, OnceLock::new())).collect(),
+            enums: Mutex::default(),
+        }
     }
 
-    pub(crate) fn name(self, field: &FieldDescriptor) -> &str {
-        if self.is_brpc() { field.name() } else { field.json_name() }
+    /// Returns the type that a [`Kind::Message`] of this schema refers to.
+    pub(crate) fn message(&self, id: usize) -> &Message {
+        let (descriptor, message) = &self.messages[id];
+        message.get_or_init(|| Box::new(Message::new(descriptor, self)))
+    }
+
+    /// Returns the type for a descriptor, which must belong to this schema's pool.
+    pub(crate) fn described_by(&self, descriptor: &MessageDescriptor) -> &Message {
+        self.message(self.ids[descriptor.full_name()])
+    }
+
+    /// Returns the type of the entries, if `field` is a map or a list of messages that brpc takes for a map. Its first field is
+    /// the key, and its second one the value.
+    pub(crate) fn entry(&self, field: &Field) -> Option<&Message> {
+        let Kind::Message(id) = field.kind else { return None };
+        let entry = self.message(id);
+        let [key, value, more @ ..] = &*entry.fields else { return None };
+        let is_pair = || {
+            let has_names = &*key.name == "key" && &*value.name == "value";
+            has_names && matches!(key.kind, Kind::String) && more.iter().all(|field| field.is_extension)
+        };
+        (key.number == 1 && value.number == 2 && (field.is_map || is_pair())).then_some(entry)
+    }
+
+    fn kind(&self, kind: &prost_reflect::Kind) -> Kind {
+        use prost_reflect::Kind as Declared;
+        let integer = |width, is_signed, is_zigzag| Kind::Integer(Integer { width, is_signed, is_zigzag });
+        match kind {
+            Declared::Double => Kind::Double,
+            Declared::Float => Kind::Float,
+            Declared::Int32 | Declared::Sfixed32 => integer(32, true, false),
+            Declared::Int64 | Declared::Sfixed64 => integer(64, true, false),
+            Declared::Uint32 | Declared::Fixed32 => integer(32, false, false),
+            Declared::Uint64 | Declared::Fixed64 => integer(64, false, false),
+            Declared::Sint32 => integer(32, true, true),
+            Declared::Sint64 => integer(64, true, true),
+            Declared::Bool => Kind::Bool,
+            Declared::String => Kind::String,
+            Declared::Bytes => Kind::Bytes,
+            Declared::Message(message) => Kind::Message(self.ids[message.full_name()]),
+            Declared::Enum(declared) => {
+                let mut enums = self.enums.lock().unwrap_or_else(PoisonError::into_inner);
+                let known = enums.entry(declared.full_name().into()).or_insert_with(|| Arc::new(Enum::new(declared)));
+                Kind::Enum(known.clone())
+            }
+        }
     }
 }
 
-/// Fails unless the message `at` this place `has` the number of each required field.
-pub(crate) fn require_fields(
-    schema: &MessageDescriptor,
-    dialect: Dialect,
-    at: &Place<'_>,
-    has: impl Fn(u32) -> bool,
-) -> Result<(), Error> {
-    let missing = schema.fields().find(|field| field.cardinality() == Cardinality::Required && !has(field.number()));
-    let Some(field) = missing else { return Ok(()) };
-    Err(Error::new(format_args!("the required field {} is missing", at.then(Step::Field(dialect.name(&field))))))
+/// A type of message.
+pub(crate) struct Message {
+    pub(crate) descriptor: MessageDescriptor,
+    pub(crate) form: Form,
+    /// The fields and extensions, sorted by number. A *slot* is an index into this list.
+    pub(crate) fields: Vec<Field>,
+    /// The slots of the required fields.
+    pub(crate) required: Vec<usize>,
+    /// The keys that an object may have, sorted by slot. A *rank* is an index into this list.
+    pub(crate) keys: Vec<Key>,
+    /// The rank of each key.
+    pub(crate) ranks: FxHashMap<Box<str>, usize>,
+    /// The names of the oneofs that have several fields.
+    pub(crate) oneofs: Vec<Box<str>>,
+}
+
+/// One spelling of a field's name.
+pub(crate) struct Key {
+    pub(crate) name: Box<str>,
+    pub(crate) slot: usize,
+}
+
+impl Message {
+    fn new(descriptor: &MessageDescriptor, schema: &Schema) -> Self {
+        let oneofs = descriptor.oneofs().filter(|oneof| oneof.fields().len() > 1);
+        let oneofs: Vec<Box<str>> = oneofs.map(|oneof| oneof.name().into()).collect();
+        let declared = descriptor.fields().map(|field| Field::declared(&field, &oneofs, schema));
+        let extensions = descriptor.extensions().map(|field| Field::extension(&field, schema));
+        let mut fields: Vec<_> = declared.chain(extensions).collect();
+        fields.sort_by_key(|field| field.number);
+        fields.dedup_by_key(|field| field.number);
+
+        let (mut keys, mut ranks) = (Vec::new(), FxHashMap::default());
+        for (slot, field) in fields.iter().enumerate() {
+            for name in [&field.json_name, &field.name] {
+                // One field's name may be another's name in JSON, which then has priority.
+                let owner = descriptor.get_field_by_json_name(name).or_else(|| descriptor.get_field_by_name(name));
+                if owner.is_none_or(|owner| owner.number() == field.number) && !ranks.contains_key(name) {
+                    ranks.insert(name.clone(), keys.len());
+                    keys.push(Key { name: name.clone(), slot });
+                }
+            }
+        }
+
+        let required = (0..fields.len()).filter(|slot| fields[*slot].is_required).collect();
+        Self { descriptor: descriptor.clone(), form: Form::of(descriptor), fields, required, keys, ranks, oneofs }
+    }
+
+    /// Returns the field or extension with this number.
+    pub(crate) fn field(&self, number: u32) -> Option<&Field> {
+        // Most messages number their fields from 1 without gaps.
+        let likely = self.fields.get((number as usize).wrapping_sub(1)).filter(|field| field.number == number);
+        likely.or_else(|| Some(&self.fields[self.fields.binary_search_by_key(&number, |field| field.number).ok()?]))
+    }
 }
 
 /// A field or an extension.
 pub(crate) struct Field {
     pub(crate) number: u32,
+    /// The name in the `.proto` file. For an extension, it is the same as `json_name`.
+    name: Box<str>,
+    json_name: Box<str>,
     pub(crate) kind: Kind,
+    /// How the wire has one of its values.
+    pub(crate) wire: WireType,
     pub(crate) is_list: bool,
     pub(crate) is_map: bool,
     pub(crate) is_packed: bool,
-    pub(crate) is_group: bool,
+    pub(crate) is_extension: bool,
+    is_required: bool,
+    /// The field differs from an unset one when it is set to its default.
     pub(crate) has_presence: bool,
-    pub(crate) oneof: Option<OneofDescriptor>,
-}
-
-/// Returns true if a field that is set to its default differs from one that is not set.
-///
-/// prost-reflect takes no editions, so `ucrpc-build` gives it such a file as proto2, and marks the fields without presence.
-pub(crate) fn has_presence(field: &FieldDescriptor) -> bool {
-    field.supports_presence() && field.field_descriptor_proto().proto3_optional != Some(false)
-}
-
-impl From<&FieldDescriptor> for Field {
-    fn from(field: &FieldDescriptor) -> Self {
-        Self {
-            number: field.number(),
-            kind: field.kind(),
-            is_list: field.is_list(),
-            is_map: field.is_map(),
-            is_packed: field.is_packed(),
-            is_group: field.is_group(),
-            has_presence: has_presence(field),
-            oneof: field.containing_oneof(),
-        }
-    }
-}
-
-impl From<&ExtensionDescriptor> for Field {
-    fn from(field: &ExtensionDescriptor) -> Self {
-        Self {
-            number: field.number(),
-            kind: field.kind(),
-            is_list: field.is_list(),
-            is_map: field.is_map(),
-            is_packed: field.is_packed(),
-            is_group: field.is_group(),
-            has_presence: field.supports_presence(),
-            oneof: None,
-        }
-    }
+    /// `null` is a value of this field. It leaves any other field unset.
+    pub(crate) takes_null: bool,
+    /// An index into [`Message::oneofs`].
+    pub(crate) oneof: Option<usize>,
 }
 
 impl Field {
-    /// How the wire has one of its values.
-    pub(crate) fn wire(&self) -> WireType {
-        if self.is_group { WireType::StartGroup } else { self.kind.wire_type() }
+    fn declared(field: &FieldDescriptor, oneofs: &[Box<str>], schema: &Schema) -> Self {
+        let kind = field.kind();
+        Self {
+            number: field.number(),
+            name: field.name().into(),
+            json_name: field.json_name().into(),
+            kind: schema.kind(&kind),
+            wire: if field.is_group() { WireType::StartGroup } else { kind.wire_type() },
+            is_list: field.is_list(),
+            is_map: field.is_map(),
+            is_packed: field.is_packed(),
+            is_extension: false,
+            is_required: field.is_required(),
+            // prost-reflect takes no editions, so `ucrpc-build` gives it such a file as proto2, and marks the fields without presence.
+            has_presence: field.supports_presence() && field.field_descriptor_proto().proto3_optional != Some(false),
+            takes_null: !field.is_list() && has_null(&kind),
+            oneof: field.containing_oneof().and_then(|oneof| oneofs.iter().position(|name| **name == *oneof.name())),
+        }
+    }
+
+    fn extension(field: &ExtensionDescriptor, schema: &Schema) -> Self {
+        let kind = field.kind();
+        Self {
+            number: field.number(),
+            name: field.json_name().into(),
+            json_name: field.json_name().into(),
+            kind: schema.kind(&kind),
+            wire: if field.is_group() { WireType::StartGroup } else { kind.wire_type() },
+            is_list: field.is_list(),
+            is_map: field.is_map(),
+            is_packed: field.is_packed(),
+            is_extension: true,
+            is_required: false,
+            has_presence: field.supports_presence(),
+            takes_null: !field.is_list() && has_null(&kind),
+            oneof: None,
+        }
+    }
+
+    /// The name that `dialect` writes.
+    pub(crate) fn name(&self, dialect: Dialect) -> &str {
+        if dialect.is_brpc() { &self.name } else { &self.json_name }
+    }
+
+    pub(crate) fn is_repeated(&self) -> bool {
+        self.is_list || self.is_map
     }
 
     /// Returns true if a record of this list holds packed numbers. A reader must take both forms, whatever the schema says.
     pub(crate) fn is_packed_in(&self, wire: WireType) -> bool {
-        wire == WireType::LengthDelimited && self.kind.wire_type() != WireType::LengthDelimited
+        wire == WireType::LengthDelimited && !matches!(self.wire, WireType::LengthDelimited | WireType::StartGroup)
     }
+}
 
-    /// The key and the value, if this is a map or a list of messages that brpc takes for a map.
-    pub(crate) fn entry(&self) -> Option<(Self, Self)> {
-        let entry = self.kind.as_message()?;
-        let (key, value) = entry.get_field(1).zip(entry.get_field(2))?;
-        let has_names = key.name() == "key" && value.name() == "value" && entry.fields().len() == 2;
-        (self.is_map || (has_names && key.kind() == Kind::String)).then(|| ((&key).into(), (&value).into()))
+const NULL_VALUE: &str = "google.protobuf.NullValue";
+
+/// Returns true if `null` is a value of this type.
+fn has_null(kind: &prost_reflect::Kind) -> bool {
+    kind.as_message().is_some_and(|message| Form::of(message) == Form::Value)
+        || kind.as_enum().is_some_and(|declared| declared.full_name() == NULL_VALUE)
+}
+
+/// The type of a field's values.
+pub(crate) enum Kind {
+    Double,
+    Float,
+    Integer(Integer),
+    Bool,
+    String,
+    Bytes,
+    Enum(Arc<Enum>),
+    /// [`Schema::message`] returns the type for this number.
+    Message(usize),
+}
+
+/// A type of integer.
+#[derive(Clone, Copy)]
+pub(crate) struct Integer {
+    /// The number of bits, which is 32 or 64.
+    pub(crate) width: u8,
+    pub(crate) is_signed: bool,
+    pub(crate) is_zigzag: bool,
+}
+
+/// A type of enum.
+pub(crate) struct Enum {
+    pub(crate) full_name: Box<str>,
+    /// It is `google.protobuf.NullValue`, whose form is `null`.
+    pub(crate) is_null: bool,
+    pub(crate) default: i32,
+    pub(crate) numbers: FxHashMap<Box<str>, i32>,
+    pub(crate) names: FxHashMap<i32, Box<str>>,
+}
+
+impl Enum {
+    fn new(descriptor: &EnumDescriptor) -> Self {
+        // Of the aliases for a number, prost-reflect chooses the one that is written.
+        let written = descriptor.values().filter_map(|value| descriptor.get_value(value.number()));
+        Self {
+            full_name: descriptor.full_name().into(),
+            is_null: descriptor.full_name() == NULL_VALUE,
+            default: descriptor.default_value().number(),
+            numbers: descriptor.values().map(|value| (value.name().into(), value.number())).collect(),
+            names: written.map(|value| (value.number(), value.name().into())).collect(),
+        }
     }
 }
 
 /// How protobuf's mapping writes a type of message.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// It is an object with its fields.
     Object,
     /// It is a string: `Timestamp`, `Duration` and `FieldMask`.
     Text,
-    /// It is its only field: the wrappers, `Struct` and `ListValue`.
-    Only(Field),
+    /// It is its first and only field: the wrappers, `Struct` and `ListValue`.
+    Only,
     Value,
     Any,
 }
 
 impl Form {
-    pub(crate) fn of(schema: &MessageDescriptor) -> Self {
-        match schema.full_name().strip_prefix("google.protobuf.").unwrap_or_default() {
+    fn of(descriptor: &MessageDescriptor) -> Self {
+        match descriptor.full_name().strip_prefix("google.protobuf.").unwrap_or_default() {
             "Timestamp" | "Duration" | "FieldMask" => Self::Text,
             "Struct" | "ListValue" | "DoubleValue" | "FloatValue" | "Int64Value" | "UInt64Value" | "Int32Value"
             | "UInt32Value" | "BoolValue" | "StringValue" | "BytesValue" => {
-                schema.get_field(1).map_or(Self::Object, |only| Self::Only((&only).into()))
+                descriptor.get_field(1).map_or(Self::Object, |_| Self::Only)
             }
             "Value" => Self::Value,
             "Any" => Self::Any,
             _ => Self::Object,
         }
     }
-}
-
-pub(crate) const EMPTY: &str = "google.protobuf.Empty";
-pub(crate) const NULL_VALUE: &str = "google.protobuf.NullValue";
-
-/// Returns true if an `Any` has a message of this type under the key `value`, and not as fields next to `@type`.
-pub(crate) fn is_wrapped(schema: &MessageDescriptor) -> bool {
-    !matches!(Form::of(schema), Form::Object)
-}
-
-/// Finds the type that the URL in an `Any` names.
-pub(crate) fn find_type(url: &str, any: &MessageDescriptor, others: &[DescriptorPool]) -> Option<MessageDescriptor> {
-    let name = url.rsplit('/').next()?;
-    std::iter::once(any.parent_pool()).chain(others).find_map(|pool| pool.get_message_by_name(name))
 }

@@ -1,7 +1,7 @@
 //! Integers in any decimal notation. A detour through `f64` would round those above 2^53.
 
 /// Reads text such as `100`, `1e2` or `100.0`. Returns `None` unless it is a whole number. Very large ones saturate.
-pub(crate) fn integer(text: &str) -> Option<i128> {
+pub(super) fn integer(text: &str) -> Option<i128> {
     if let Ok(plain) = text.parse() {
         return Some(plain);
     }
