@@ -20,3 +20,4 @@ pub(crate) mod send;
 mod senders;
 pub(crate) mod tasks;
 pub(crate) mod wakers;
+pub(crate) mod without_ucx;

@@ -8,7 +8,10 @@ use crate::{
     lock::Mutex,
     memory::per_process::PerProcess,
     news::is_news,
-    shared::info::{ConnectionInfo, Transport},
+    shared::{
+        info::{ConnectionInfo, Transport},
+        without_ucx::FORKED,
+    },
 };
 
 /// Peers to remember. Strangers can add to them.
@@ -29,12 +32,13 @@ pub(crate) fn note(info: &ConnectionInfo) {
     }
 }
 
-/// Whether this is the first time that the peer uses TCP although both sides have UCX for RDMA, or had it before.
+/// Whether this is the first time that the peer uses TCP although both sides have UCX for RDMA, or had it before. A
+/// fork that has taken RDMA from this process counts too.
 fn is_loss(peer: IpAddr, reason: &FallbackReason) -> bool {
     use FallbackReason::{Disabled, NoDevice, NoLibrary, NoSharedMemory, PeerHasNone};
     let is_expected = matches!(reason, Disabled(_) | NoLibrary(_) | NoDevice(_) | NoSharedMemory(_) | PeerHasNone(_));
     let before = KNOWN.get().lock().get(&peer).copied();
-    before.unwrap_or(!is_expected) && remember(peer, false)
+    before.unwrap_or(!is_expected || *reason == FORKED) && remember(peer, false)
 }
 
 /// Returns whether there is room for the peer.

@@ -15,7 +15,7 @@ use crate::{
         negotiate::{Ability, Local, Policy},
     },
     retry::ProcessId,
-    shared::connection::MAX_DELIVERED,
+    shared::{connection::MAX_DELIVERED, without_ucx},
     ucx,
 };
 
@@ -82,7 +82,7 @@ pub(crate) fn local(core: &ConnCore, io: &Io, policy: Policy, peer: Option<IpAdd
 /// UCX, since a stranger may be asking.
 fn ability(config: &DispatcherConfig, policy: Policy, peer: Option<IpAddr>) -> Result<Ability, FallbackReason> {
     if !config.ucx {
-        return Err(FallbackReason::Disabled("the dispatcher is configured without ucx".into()));
+        return Err(why_switched_off(policy));
     }
     let lanes = match policy {
         Policy::TcpOnly => return Err(FallbackReason::Disabled("this address is tcp only".into())),
@@ -100,6 +100,15 @@ fn ability(config: &DispatcherConfig, policy: Policy, peer: Option<IpAddr>) -> R
     // `ucx://` is meant for networks that are trusted as a whole, unless the user has set a key.
     let open = network || policy == Policy::UcxRequired && !named;
     Ok(Ability { lanes, key, open })
+}
+
+/// The reason of a dispatcher without UCX. It blames a fork only if the connection could otherwise have used UCX.
+fn why_switched_off(policy: Policy) -> FallbackReason {
+    match (without_ucx::reason(), policy) {
+        (_, Policy::TcpOnly) => without_ucx::CONFIGURED,
+        (reason, Policy::Auto) if reason == without_ucx::FORKED => ucx::possible(Lanes::Rdma).err().unwrap_or(reason),
+        (reason, _) => reason,
+    }
 }
 
 /// The description of this side's UCX worker, for the peer.

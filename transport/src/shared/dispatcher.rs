@@ -20,7 +20,7 @@ use crate::{
     event::poller::{Key, Waker},
     lock::Mutex,
     queue::{Announce, Process, RingSender, WakeState},
-    shared::{command::Command, connection::pack, farewell::Farewell, load::Load, placed::Staying},
+    shared::{command::Command, connection::pack, farewell::Farewell, load::Load, placed::Staying, without_ucx},
     stats::DispatcherCounters,
 };
 
@@ -108,6 +108,7 @@ pub(crate) fn encode(policy: WaitPolicy) -> u64 {
 
 impl Shared {
     pub(crate) fn new(config: DispatcherConfig, pool: Option<Pool>, waker: Waker, ring: RingSender<u64>) -> Arc<Self> {
+        without_ucx::note_dispatcher(&config);
         Arc::new(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             wake: WakeState::new(),
