@@ -4,9 +4,11 @@ from collections.abc import Collection, Mapping
 from typing import Any, TypeAlias
 
 Entries: TypeAlias = list[tuple[bytes, bytes]]
-Metadata: TypeAlias = Mapping[str, str] | Collection[tuple[str, str]]
+Metadata: TypeAlias = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
 
-# Peers may send any bytes. With this handler, they survive being passed on.
+# As in gRPC, the values of keys with this ending are bytes.
+_BINARY = b"-bin"
+# Peers may also send any bytes under other keys. With this handler, they survive being passed on.
 _ERRORS = "surrogateescape"
 
 
@@ -28,13 +30,33 @@ def _as_mapping(metadata: Any) -> Any:
     return metadata
 
 
+def to_dict(given: Metadata) -> dict[str, str | bytes]:
+    """Copies metadata in any of its forms, without checking its entries."""
+    return dict((given if isinstance(given, Mapping) else _as_mapping(given)).items())
+
+
 def encode(given: Metadata) -> Entries:
     metadata = given if type(given) is dict or isinstance(given, Mapping) else _as_mapping(given)
+    entries = []
     for key, value in metadata.items():
-        if not isinstance(key, str) or not isinstance(value, str):
-            raise TypeError(f"metadata maps str to str, but has {key!r}: {value!r}")
-    return [(key.encode(errors=_ERRORS), value.encode(errors=_ERRORS)) for key, value in metadata.items()]
+        if isinstance(key, str) and isinstance(value, str):
+            entries.append((key.encode(errors=_ERRORS), value.encode(errors=_ERRORS)))
+        elif isinstance(key, str) and isinstance(value, bytes) and key.endswith("-bin"):
+            entries.append((key.encode(errors=_ERRORS), value))
+        else:
+            raise TypeError(
+                f'metadata maps str to str, or to bytes if the key ends in "-bin", but has {key!r}: {value!r}'
+            )
+    return entries
 
 
-def decode(entries: Entries) -> dict[str, str]:
-    return {key.decode(errors=_ERRORS): value.decode(errors=_ERRORS) for key, value in entries}
+def decode(entries: Entries) -> dict[str, Any]:
+    return {
+        key.decode(errors=_ERRORS): value if key.endswith(_BINARY) else value.decode(errors=_ERRORS)
+        for key, value in entries
+    }
+
+
+def as_text(metadata: Metadata) -> dict[str, str]:
+    """Converts all values to strings, for JSON. A byte that is not UTF-8 becomes a lone surrogate."""
+    return {key.decode(errors=_ERRORS): value.decode(errors=_ERRORS) for key, value in encode(metadata)}

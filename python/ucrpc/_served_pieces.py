@@ -120,5 +120,5 @@ async def _wait_for_writers(arrays: Iterable[object], cx: Context, runner: Runne
         await runner.transfer(_staging.wait_for_writers(tensors, cx._check_awaited))
 
 
-def _send_trailer(sender: _native.Sender, metadata: dict[str, str]) -> Steps[None]:
-    yield sender.send(json.dumps(metadata).encode())
+def _send_trailer(sender: _native.Sender, metadata: _metadata.Metadata) -> Steps[None]:
+    yield sender.send(json.dumps(_metadata.as_text(metadata)).encode())
