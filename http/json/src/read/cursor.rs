@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use jiter::{Jiter, JiterResult, Peek};
+use jiter::{Jiter, Peek};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -17,6 +17,8 @@ pub(super) enum Token<'j> {
     Quoted(Cow<'j, str>),
     /// A string that has half of a surrogate pair.
     NotUnicode,
+    /// The nearest `f64` to a number, and the text of that number.
+    Float(f64, &'j str),
     /// The text of any other value.
     Bare(&'j str),
 }
@@ -106,7 +108,7 @@ impl<'j> Cursor<'j> {
     }
 
     /// Passes the value at the cursor, and returns it.
-    #[inline]
+    #[inline(always)]
     pub(super) fn token(&mut self) -> Token<'j> {
         let start = self.position();
         let is_read = match self.first {
@@ -122,6 +124,16 @@ impl<'j> Cursor<'j> {
         if is_read { Token::Bare(self.since(start)) } else { self.unusual_token(start) }
     }
 
+    /// Works like [`Self::token`], but returns a number as a [`Token::Float`].
+    #[inline(always)]
+    pub(super) fn float_token(&mut self) -> Token<'j> {
+        let start = self.position();
+        match self.first.is_num().then(|| self.parser.known_float(self.first)) {
+            Some(Ok(number)) => Token::Float(number, self.since(start)),
+            _ => self.token(),
+        }
+    }
+
     #[cold]
     fn unusual_token(&mut self, start: usize) -> Token<'j> {
         self.restart(start);
@@ -130,7 +142,7 @@ impl<'j> Cursor<'j> {
     }
 
     /// Moves to the next item of a list, or passes the list's end and returns false. With `is_first`, the cursor is at the list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next_item(&mut self, is_first: bool) -> bool {
         match if is_first { self.parser.known_array() } else { self.parser.array_step() } {
             Ok(Some(first)) => {
@@ -146,10 +158,10 @@ impl<'j> Cursor<'j> {
     }
 
     /// Moves to the next value of an object and returns its key, or passes the object's end. With `is_first`, the cursor is at the object.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next_key(&mut self, is_first: bool) -> Option<Token<'j>> {
         let start = self.position();
-        let key: JiterResult<_> = if is_first { self.parser.known_object() } else { self.parser.next_key() };
+        let key = if is_first { self.parser.known_object() } else { self.parser.next_key() };
         let Ok(key) = key else { return self.unusual_key(start) };
         let key = borrowed_from(self.text, key?);
         self.find_value();

@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
         let value = self.lookahead.locate(&mut self.json, Wanted::Value);
         let mut key = token.and_then(|token| match token {
             Token::Quoted(key) => Some(key),
-            Token::Bare(key) => Some(key.into()),
+            Token::Bare(key) | Token::Float(_, key) => Some(key.into()),
             Token::NotUnicode => None,
         });
         let mut entry = None;

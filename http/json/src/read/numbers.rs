@@ -1,10 +1,12 @@
 //! Integers in any decimal notation. A detour through `f64` would round those above 2^53.
 
 /// Reads text such as `100`, `1e2` or `100.0`. Returns `None` unless it is a whole number. Very large ones saturate.
+#[inline]
 pub(super) fn integer(text: &str) -> Option<i128> {
-    if let Ok(plain) = text.parse() {
-        return Some(plain);
-    }
+    text.parse::<i64>().map(i128::from).ok().or_else(|| text.parse().ok()).or_else(|| with_fraction_or_exponent(text))
+}
+
+fn with_fraction_or_exponent(text: &str) -> Option<i128> {
     let (is_negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
     let (digits, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, "0"));

@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds a member to the object whose members begin at `base`. Returns false if it replaces one with the same key.
-    #[inline]
+    #[inline(always)]
     fn add_member(&mut self, base: usize, member: Member) -> bool {
         let own = &mut self.members[base..];
         if own.last().is_none_or(|last| last.rank < member.rank) {

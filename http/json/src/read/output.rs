@@ -6,9 +6,9 @@
 
 use std::ops::Range;
 
-use prost::encoding::{WireType, encode_key, encode_varint};
+use prost::encoding::{WireType, encode_varint};
 
-use crate::records::Record;
+use crate::records::{Record, put_key};
 
 /// Content of at least this many bytes is parked. Moving less is cheaper than allocating, and its length takes at most two bytes.
 const PARKED_FROM: usize = 1024;
@@ -48,13 +48,13 @@ impl Output {
         self.bytes.len()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn put(&mut self, record: &Record<'_>) {
         record.put(&mut self.bytes);
     }
 
     /// Writes an item of a packed list.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put_value(&mut self, record: &Record<'_>) {
         record.put_value(&mut self.bytes);
     }
@@ -68,7 +68,7 @@ impl Output {
     #[inline]
     pub(super) fn open(&mut self, number: u32, wire: WireType) -> Open {
         let key = self.position();
-        encode_key(number, wire, &mut self.bytes);
+        put_key(number, wire, &mut self.bytes);
         if wire == WireType::LengthDelimited {
             self.bytes.push(0);
         }
@@ -92,7 +92,7 @@ impl Output {
             self.bytes.insert(open.start, (len >> 7) as u8);
         }
         if !has_length {
-            encode_key(open.number, WireType::EndGroup, &mut self.bytes);
+            put_key(open.number, WireType::EndGroup, &mut self.bytes);
         }
     }
 

@@ -221,7 +221,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Passes a `null` that leaves `field` unset, and returns true if there is one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn skip_absent(&mut self, field: &Field) -> bool {
         let is_absent = self.json.first() == Peek::Null && !field.takes_null;
         if is_absent {
@@ -231,11 +231,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads all values of a field.
-    #[inline]
+    #[inline(always)]
     pub(super) fn field(&mut self, field: &'a Field, at: &Place<'_>) -> Result<(), Fault> {
         if field.is_repeated() { self.repeated(field, at) } else { self.value(field, at) }
     }
 
+    #[inline(never)]
     fn repeated(&mut self, field: &'a Field, at: &Place<'_>) -> Result<(), Fault> {
         if (field.is_map || self.json.first() == Peek::Object)
             && let Some(entry) = self.schema.entry(field)
@@ -258,14 +259,16 @@ impl<'a> Reader<'a> {
             self.out.close(record, field.is_list || field.has_presence);
             return Ok(());
         }
-        let (start, token) = (self.json.position(), self.json.token());
+        let start = self.json.position();
+        let is_float = matches!(field.kind, Kind::Double | Kind::Float);
+        let token = if is_float { self.json.float_token() } else { self.json.token() };
         let (bits, bytes) = scalar(&token, &field.kind).map_err(|wrong| self.refuse(start, wrong, at))?;
         self.put(field, bits, &bytes);
         Ok(())
     }
 
     /// Writes a value that is no message, unless it is a default that the wire leaves out.
-    #[inline]
+    #[inline(always)]
     pub(super) fn put(&mut self, field: &Field, bits: u64, bytes: &[u8]) {
         let record = Record::new(field.number, field.wire, bits, bytes);
         if field.is_packed {

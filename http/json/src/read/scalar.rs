@@ -46,13 +46,14 @@ impl Wrong<'_> {
 }
 
 /// Reads a value that is no message, and returns the `bits` and the `bytes` of its record.
-#[inline]
+#[inline(always)]
 pub(super) fn scalar<'t, 'k>(token: &'t Token<'_>, kind: &'k Kind) -> Result<(u64, Cow<'t, [u8]>), Wrong<'k>> {
     let (text, is_quoted) = match token {
         Token::Quoted(text) => (&**text, true),
-        Token::Bare(text) => (*text, false),
+        Token::Bare(text) | Token::Float(_, text) => (*text, false),
         Token::NotUnicode => return Err(Wrong::NOT_UNICODE),
     };
+    let double = || if let Token::Float(number, _) = token { Some(*number) } else { text.parse().ok() };
     // Only a string may stand for infinity.
     let float = |read: Option<(u64, bool)>| match read {
         Some((_, true)) if !is_quoted => Err(Wrong::TooLarge),
@@ -61,8 +62,10 @@ pub(super) fn scalar<'t, 'k>(token: &'t Token<'_>, kind: &'k Kind) -> Result<(u6
     let bits = match kind {
         Kind::String => return Ok((0, string(token)?.as_bytes().into())),
         Kind::Bytes => return Ok((0, bytes(string(token)?).ok_or(Wrong::IsNot("base64"))?.into())),
-        Kind::Double => float(text.parse().ok().map(|it: f64| (it.to_bits(), it.is_infinite())))?,
-        Kind::Float => float(text.parse().ok().map(|it: f32| (it.to_bits().into(), it.is_infinite())))?,
+        Kind::Double => float(double().map(|it| (it.to_bits(), it.is_infinite())))?,
+        Kind::Float => {
+            float(double().and_then(|it| single(it, text)).map(|it| (it.to_bits().into(), it.is_infinite())))?
+        }
         Kind::Integer(kind) => integer(text, *kind)?,
         Kind::Bool => text.parse::<bool>().ok().filter(|_| !is_quoted).ok_or(Wrong::IsNot("true or false"))?.into(),
         Kind::Enum(schema) => enum_number(text, is_quoted, schema).ok_or(Wrong::NoValueOf(schema))? as u64,
@@ -75,8 +78,20 @@ pub(super) fn string<'t>(token: &'t Token<'_>) -> Result<&'t str, Wrong<'static>
     match token {
         Token::Quoted(text) => Ok(text),
         Token::NotUnicode => Err(Wrong::NOT_UNICODE),
-        Token::Bare(_) => Err(Wrong::IsNot("a string")),
+        Token::Bare(_) | Token::Float(..) => Err(Wrong::IsNot("a string")),
     }
+}
+
+/// Returns the nearest `f32` to the number `text`, whose nearest `f64` is `double`.
+///
+/// Rounding twice goes wrong only if `double` lies halfway between two `f32`, and then the digits must decide. The same is done for NaN
+/// and for subnormal numbers, in which other bits mark the halfway point.
+#[inline]
+fn single(double: f64, text: &str) -> Option<f32> {
+    const DROPPED_BITS: u32 = f64::MANTISSA_DIGITS - f32::MANTISSA_DIGITS;
+    let is_halfway = double.to_bits().trailing_zeros() == DROPPED_BITS - 1;
+    let is_plain = double == 0.0 || (double.abs() >= f32::MIN_POSITIVE.into() && !is_halfway);
+    if is_plain { Some(double as f32) } else { text.parse().ok() }
 }
 
 fn integer(text: &str, kind: Integer) -> Result<u64, Wrong<'static>> {

@@ -1,6 +1,7 @@
 //! Writes the values that are no messages.
 
 use core::fmt::NumBuffer;
+use std::collections::TryReserveError;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiter::{JsonFormat, JsonWriter};
@@ -9,9 +10,10 @@ use crate::{
     dialect::Dialect,
     error::{Error, Place},
     records::Record,
-    schema::{Integer, Kind},
+    schema::{Enum, Integer, Kind},
 };
 
+#[inline(always)]
 pub(super) fn scalar(
     out: &mut JsonWriter<'_, impl JsonFormat>,
     record: &Record<'_>,
@@ -20,27 +22,56 @@ pub(super) fn scalar(
     at: &Place<'_>,
 ) -> Result<(), Error> {
     let Record { bits, bytes, .. } = *record;
-    let (single, double) = (f32::from_bits(bits as u32), f64::from_bits(bits));
     let written = match kind {
-        Kind::String => out.write_str(text(bytes, at)?),
-        Kind::Bytes | Kind::Message(_) => out.write_str(&BASE64_STANDARD.encode(bytes)),
+        Kind::String => string(out, text(bytes, at)?),
+        Kind::Bytes | Kind::Message(_) => base64(out, bytes),
         Kind::Bool => out.write_bool(bits != 0),
-        Kind::Float if single.is_finite() => out.write_f32(single),
-        Kind::Double if double.is_finite() => out.write_f64(double),
-        Kind::Float => out.write_str(not_finite(single.into())),
-        Kind::Double => out.write_str(not_finite(double)),
-        Kind::Enum(schema) if schema.is_null => out.write_null(),
-        Kind::Enum(schema) => match schema.names.get(&(bits as i32)) {
-            Some(name) => out.write_str(name),
-            None => out.write_i64((bits as i32).into()),
-        },
-        Kind::Integer(kind) => match (integer(bits, *kind), kind.width == 64 && !dialect.is_brpc()) {
-            (number, true) => out.write_str(number.format_into(&mut NumBuffer::new())),
-            (number, false) if kind.is_signed => out.write_i64(number as i64),
-            (number, false) => out.write_u64(number as u64),
-        },
+        Kind::Float => single(out, f32::from_bits(bits as u32)),
+        Kind::Double => double(out, f64::from_bits(bits)),
+        Kind::Enum(schema) => enum_value(out, bits as i32, schema),
+        Kind::Integer(kind) => whole(out, bits, *kind, dialect),
     };
     Ok(written?)
+}
+
+pub(super) fn string(out: &mut JsonWriter<'_, impl JsonFormat>, text: &str) -> Result<(), TryReserveError> {
+    out.write_str(text)
+}
+
+fn base64(out: &mut JsonWriter<'_, impl JsonFormat>, bytes: &[u8]) -> Result<(), TryReserveError> {
+    string(out, &BASE64_STANDARD.encode(bytes))
+}
+
+fn single(out: &mut JsonWriter<'_, impl JsonFormat>, number: f32) -> Result<(), TryReserveError> {
+    if number.is_finite() { out.write_f32(number) } else { string(out, not_finite(number.into())) }
+}
+
+fn double(out: &mut JsonWriter<'_, impl JsonFormat>, number: f64) -> Result<(), TryReserveError> {
+    if number.is_finite() { out.write_f64(number) } else { string(out, not_finite(number)) }
+}
+
+fn enum_value(out: &mut JsonWriter<'_, impl JsonFormat>, number: i32, schema: &Enum) -> Result<(), TryReserveError> {
+    match schema.names.get(&number) {
+        _ if schema.is_null => out.write_null(),
+        Some(name) => string(out, name),
+        None => out.write_i64(number.into()),
+    }
+}
+
+fn whole(
+    out: &mut JsonWriter<'_, impl JsonFormat>,
+    bits: u64,
+    kind: Integer,
+    dialect: Dialect,
+) -> Result<(), TryReserveError> {
+    let number = integer(bits, kind);
+    if kind.width == 64 && !dialect.is_brpc() {
+        string(out, number.format_into(&mut NumBuffer::new()))
+    } else if kind.is_signed {
+        out.write_i64(number as i64)
+    } else {
+        out.write_u64(number as u64)
+    }
 }
 
 /// The value of an integer whose record has these `bits`.

@@ -6,7 +6,10 @@ use jiter::JsonFormat;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, prost_types::Duration};
 
-use super::{scalar::text, writer::Writer};
+use super::{
+    scalar::{string, text},
+    writer::Writer,
+};
 use crate::{
     error::{Error, Place, Step, short},
     schema::{Form, Kind, Message},
@@ -76,7 +79,8 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
             let url = text(url, at)?;
             let unknown = || at.no_form(format_args!("no schema has the type {:?}", short(url)));
             let (schema, message) = self.others.find(url, self.schema).ok_or_else(unknown)?;
-            self.type_url(url)?;
+            self.key("@type")?;
+            string(&mut self.out, url)?;
             let (home, piece) = (std::mem::replace(&mut self.schema, schema), self.index.add_piece(value));
             let written = if message.form == Form::Object {
                 self.fields(piece, message, at)
@@ -92,10 +96,5 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
             })?;
         }
         self.close_object()
-    }
-
-    fn type_url(&mut self, url: &str) -> Result<(), Error> {
-        self.key("@type")?;
-        Ok(self.out.write_str(url)?)
     }
 }

@@ -113,7 +113,7 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
     }
 
     /// Writes a field, given its `own` records.
-    #[inline]
+    #[inline(always)]
     pub(super) fn field(&mut self, own: Range<usize>, field: &'a Field, at: &Place<'_>) -> Result<(), Error> {
         if field.is_map
             && let Some(pair) = self.schema.entry(field)
@@ -130,6 +130,7 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
         }
     }
 
+    #[inline(never)]
     fn list(&mut self, own: Range<usize>, field: &'a Field, at: &Place<'_>) -> Result<(), Error> {
         self.open_list(at)?;
         let mut count = 0;
@@ -164,7 +165,7 @@ pub(super) fn check_wire(record: &Record<'_>, field: &Field, at: &Place<'_>) -> 
 }
 
 /// Returns true if JSON leaves the field out because its `own` records amount to its default value.
-#[inline]
+#[inline(always)]
 fn is_default(own: &[Record<'_>], field: &Field) -> bool {
     if field.is_repeated() {
         let is_empty = |record: Record<'_>| record.is_zero() && field.is_packed_in(record.wire);
