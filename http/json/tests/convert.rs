@@ -3,6 +3,7 @@
 #[allow(unreachable_pub, reason = "the fuzz target uses it from another crate")]
 #[path = "../../../fuzz/src/json.rs"]
 mod checks;
+mod order;
 mod random;
 
 use std::process::Command;
@@ -10,7 +11,10 @@ use std::process::Command;
 use checks::ALL;
 use fastrand::Rng;
 use prost::Message;
-use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, SerializeOptions,
+    prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Type},
+};
 use serde_json::Value;
 use ucrpc_json::{Dialect, Dialect::*, Layout, read, write};
 
@@ -94,6 +98,12 @@ fn what_the_mapping_allows_is_read_and_written_in_its_canonical_form() {
         (r#"{"values":null}"#, "{}"),
         (r#"{"byNumber":[{"key":2,"value":1}]}"#, r#"{"byNumber":{"2":"BLUE"}}"#),
         (r#"{"old":{"id":1,"pairs":{"a":1}}}"#, r#"{"old":{"id":1,"pairs":[{"key":"a","value":1}]}}"#),
+        // The nearest `f64` to both numbers lies halfway between two `f32`.
+        (
+            r#"{"singles":[1.0000000596046447753906251,1.0000001788139343261718749]}"#,
+            r#"{"singles":[1.0000001,1.0000001]}"#,
+        ),
+        (r#"{"single":7.0064923216240853546186479164495806565e-46}"#, r#"{"single":1e-45}"#),
         ("\u{feff} {}\r\n", "{}"),
     ];
     for (json, canonical) in ALLOWED.iter().chain(&more) {
@@ -154,6 +164,47 @@ fn only_the_lenient_dialect_reads_other_values_than_were_written() {
             let error = read(json.as_bytes(), &ALL, &[], dialect).expect_err(json);
             assert!(error.is_ignorable() && error.to_string().starts_with(fault), "{json}: {error}");
         }
+    }
+}
+
+#[test]
+fn an_ignored_value_only_has_to_be_json() {
+    let (deep, long) = ("[".repeat(9999) + &"]".repeat(9999), "1".repeat(5000));
+    for value in [r#""\ud800""#, r#"{"a":1, "\udc00" : [2]}"#, &deep, &long] {
+        for key in ["unknown", "inner", "i32", "byName", "value"] {
+            let json = format!(r#"{{"any":{{"{key}":{value},"{key}":null,"value":null,"@type":"/kinds.All"}}}}"#);
+            assert_eq!(echo(&json, Lenient).as_deref(), Ok(r#"{"any":{"@type":"/kinds.All","value":null}}"#), "{key}");
+        }
+    }
+    for value in ["01", "1.", "NaN", "[1,]", r#"{"a"}"#, r#""\x""#, "\"\n\"", "nul", "1} {"] {
+        for key in ["unknown", "inner", "ratio", "names", "any", "value"] {
+            let json = format!(r#"{{"i32":"x","{key}":{value},"{key}":null}}"#);
+            assert!(from_json(&json, Lenient).unwrap_err().contains(" at line "), "{json}");
+        }
+    }
+}
+
+#[test]
+fn pools_with_the_same_names_stay_apart() {
+    let types = (1..=300).map(|number| {
+        let field = FieldDescriptorProto {
+            name: Some("a".to_owned()),
+            number: Some(number),
+            r#type: Some(Type::Bool.into()),
+            ..Default::default()
+        };
+        let message = DescriptorProto { name: Some("M".to_owned()), field: vec![field], ..Default::default() };
+        let file =
+            FileDescriptorProto { name: Some("m".to_owned()), message_type: vec![message], ..Default::default() };
+        let mut pool = DescriptorPool::new();
+        pool.add_file_descriptor_proto(file).unwrap();
+        (number as u32, pool.get_message_by_name("M").unwrap())
+    });
+    // There are more pools than the converter keeps tables for, so the second round makes them again.
+    for (number, schema) in types.collect::<Vec<_>>().iter().cycle().take(600) {
+        let mut expected = Vec::new();
+        prost::encoding::bool::encode(*number, &true, &mut expected);
+        assert_eq!(read(br#"{"a":true}"#, schema, &[], Protobuf).unwrap(), expected);
     }
 }
 
@@ -252,6 +303,16 @@ fn indented_json_looks_as_usual() {
     let message = from_json(r#"{"inner":{},"object":{"a":[],"b":[true,{"c":"["}]}}"#, Protobuf).unwrap();
     let json = String::from_utf8(write(&message, &ALL, &[], (Protobuf, Layout::Indented)).unwrap()).unwrap();
     assert_eq!(json, format!("{:#}", json.parse::<Value>().unwrap()));
+}
+
+#[test]
+fn the_tool_indents_a_value_without_form_like_its_neighbours() {
+    // The `Any` has a `kinds.All` whose list of names ends with a string that is not UTF-8.
+    let message = b"\xfa\x01\x16\x0a\x0a/kinds.All\x12\x08\xd2\x01\x01a\xd2\x01\x01\xff";
+    let json = String::from_utf8(write(message, &ALL, &[], (Tool, Layout::Indented)).unwrap()).unwrap();
+    let any =
+        "\n  \"any\": {\n    \"typeUrl\": \"/kinds.All\",\n    \"value\": \"0gEBYdIBAf8=\"\n  },\n  \"values\": []\n}";
+    assert!(json.ends_with(any), "{json}");
 }
 
 #[test]

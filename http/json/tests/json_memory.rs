@@ -1,11 +1,20 @@
 //! How much memory a conversion takes. It is alone in its process, because it counts all allocations.
 
+#[allow(dead_code, unreachable_pub, reason = "only its schema is used")]
+#[path = "../../../fuzz/src/json.rs"]
+mod checks;
+
+use std::sync::Mutex;
+
 use peak_alloc::PeakAlloc;
 use prost_reflect::DescriptorPool;
 use ucrpc_json::{Dialect, Layout, read, write};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+/// Each test holds this lock, so that it counts only its own allocations.
+static ALONE: Mutex<()> = Mutex::new(());
 
 fn peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
     let before = ALLOCATOR.current_usage();
@@ -15,6 +24,7 @@ fn peak<T>(work: impl FnOnce() -> T) -> (T, usize) {
 
 #[test]
 fn many_small_items_take_little_more_than_their_json() {
+    let _alone = ALONE.lock();
     let schema = DescriptorPool::global().get_message_by_name("google.protobuf.EnumDescriptorProto").unwrap();
     // Each item has a name and a number.
     let message = b"\x12\x0a\x0a\x06abcdef\x10\x07".repeat(50_000);
@@ -25,4 +35,21 @@ fn many_small_items_take_little_more_than_their_json() {
     let (parsed, taken) = peak(|| read(&json, &schema, &[], Dialect::Brpc).unwrap());
     println!("reading them took {taken}");
     assert!(parsed == message && taken < 3 * json.len(), "{taken} bytes for {}", json.len());
+}
+
+#[test]
+fn a_long_key_is_not_copied_for_each_value_below_it() {
+    let _alone = ALONE.lock();
+    let (schema, key) = (&*checks::ALL, "\u{10ffff}".repeat(2500));
+    let repeated = format!(r#"{{"byName":[{{"key":"{key}"{}}}]}}"#, r#","value":{}"#.repeat(5000));
+    // The error for each of these entries would quote the keys of three maps.
+    let faults: String = (0..5000).map(|number| format!(r#""{number}":"no number","#)).collect();
+    let faults = (0..3)
+        .fold(format!(r#"{{"byId":{{{faults}"0":0}}}}"#), |inner, _| format!(r#"{{"byName":{{"{key}":{inner}}}}}"#));
+    for json in [repeated, faults] {
+        for dialect in [Dialect::Brpc, Dialect::Lenient] {
+            let (_, taken) = peak(|| read(json.as_bytes(), schema, &[], dialect));
+            assert!(taken < 10 * json.len(), "{taken} bytes for {}", json.len());
+        }
+    }
 }

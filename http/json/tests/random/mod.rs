@@ -61,6 +61,8 @@ fn value(kind: &Kind, rng: &mut Rng, depth: usize) -> Value {
         Kind::Uint32 | Kind::Fixed32 => Value::U32(bits as u32),
         Kind::Uint64 | Kind::Fixed64 => Value::U64(bits),
         Kind::Bool => Value::Bool(rng.bool()),
+        // Around these lengths, the reader changes how it makes room for the length of a record.
+        Kind::String if rng.usize(..4) == 0 => Value::String("x".repeat([128, 1024][rng.usize(..2)] - rng.usize(..16))),
         Kind::String => Value::String(["", "a", "\"{\\\n", "\u{fc}\u{1f980}"][rng.usize(..4)].to_owned()),
         Kind::Bytes => Value::Bytes(bits.to_le_bytes()[..rng.usize(..8)].to_vec().into()),
     }
