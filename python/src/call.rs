@@ -19,6 +19,7 @@ use crate::{
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
     own_calls,
+    protection::Protection,
     request::Request,
     stream::Message,
 };
@@ -30,6 +31,7 @@ pub(crate) struct Options<'py> {
     metadata: Entries,
     key: Option<PyBackedBytes>,
     repeatable: Option<bool>,
+    protection: Option<Protection>,
     send: Vec<Bound<'py, PyAny>>,
     /// The caller may change what it sends as soon as the call has ended.
     is_lent: bool,
@@ -51,7 +53,7 @@ impl Loans {
     /// Moves the attachment to the target. Returns how many bytes are there now.
     async fn land(&mut self, response: &mut RawResponse) -> Result<usize, Status> {
         let Some(target) = &mut self.target else { return Ok(0) };
-        // Python finds out what is wrong with an attachment of another length.
+        // Python copies an attachment of another length, or finds out what is wrong with it.
         if ![0, self.room].contains(&response.attachment.len()) {
             return Ok(0);
         }
@@ -112,6 +114,9 @@ impl<Req, Resp> Prepared<Req, Resp> {
         }
         if let Some(repeatable) = options.repeatable {
             self.call = self.call.repeatable(repeatable);
+        }
+        if let Some(protection) = options.protection {
+            self.call = protection.apply(self.call)?;
         }
         let pieces = export::pieces(&options.send)?;
         if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {
@@ -204,18 +209,26 @@ pub(crate) fn split_message(response: Response<RawMessage>) -> (RawResponse, Mes
     (response.raw, Message(response.message.0))
 }
 
-/// Becomes a pair: the message or the stream, and what came with it, which is `None` if nothing did.
+/// The name of a transport as the scheme of an address.
+pub(crate) fn to_scheme(transport: &'static str) -> &'static str {
+    if transport == "shared memory" { "shm" } else { transport }
+}
+
+/// Becomes `Response` in `_received.py`: the message or the stream, what came with it or `None`, and the call's route.
 struct Received<T> {
     body: T,
     metadata: Metadata,
     attachment: Bytes,
     /// How many bytes of the attachment are in the caller's arrays instead.
     landed: usize,
+    transport: &'static str,
+    attempts: u32,
 }
 
 impl<T> Received<T> {
     fn new(body: T, response: RawResponse, landed: usize) -> Self {
-        Self { body, metadata: response.metadata, attachment: response.attachment, landed }
+        let RawResponse { metadata, attachment, stats, .. } = response;
+        Self { body, metadata, attachment, landed, transport: stats.transport, attempts: stats.attempts }
     }
 }
 
@@ -228,6 +241,6 @@ impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Received<T> {
         let is_bare = self.metadata.is_empty() && self.attachment.is_empty() && self.landed == 0;
         let parts =
             (!is_bare).then(|| (to_entries(py, &self.metadata), Buffer::of_attachment(self.attachment), self.landed));
-        (self.body, parts).into_bound_py_any(py)
+        (self.body, parts, (to_scheme(self.transport), self.attempts)).into_bound_py_any(py)
     }
 }

@@ -3,11 +3,14 @@
 use std::pin::pin;
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
-use ucrpc::{Address, Bytes, ChannelBuilder, RetryOn, RetryPolicy, Streaming, raw::call::RawMessage};
+use ucrpc::{
+    Address, Bytes, ChannelBuilder, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Streaming,
+    raw::call::RawMessage,
+};
 
 use crate::{
     batches,
-    call::{Options, Prepared, split_message},
+    call::{Options, Prepared, split_message, to_scheme},
     cancel_scope::CancelScope,
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
@@ -71,9 +74,6 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
         .trust_network(settings.trust_network)
         .limits(limits::for_messages(settings.max_message))
         .max_message(settings.max_message.min(limits::MAX_FRAME));
-    if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
-        builder = builder.on(large);
-    }
     if let Some(tls) = &settings.tls {
         builder = builder.tls(tls.get().inner.clone());
     }
@@ -120,9 +120,40 @@ impl Channel {
 impl Channel {
     #[new]
     fn new(py: Python<'_>, settings: Settings, scope: &CancelScope) -> PyResult<Self> {
-        let builder = configure(&settings)?;
+        let mut builder = configure(&settings)?;
+        if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
+            builder = builder.on(large);
+        }
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
         Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone() })
+    }
+
+    /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which
+    /// forked children would have no RDMA.
+    #[staticmethod]
+    fn check(settings: Settings) -> PyResult<()> {
+        let builder = configure(&settings)?;
+        let idle = LocalDispatcher::new(DispatcherConfig::default().ucx(false)).map_err(setup_failed)?;
+        builder.on(idle.handle()).connect_lazy().map(drop).map_err(setup_failed)
+    }
+
+    fn set_credentials(&self, credentials: &[u8]) {
+        self.inner.set_credentials(Bytes::copy_from_slice(credentials));
+    }
+
+    /// The fields of `ChannelStats` in `_stats.py`, with their names.
+    fn stats(&self) -> [(&'static str, u64); 8] {
+        let stats = self.inner.stats();
+        [
+            ("calls", stats.calls),
+            ("in_flight", stats.in_flight),
+            ("failed", stats.failed),
+            ("retries", stats.retries),
+            ("hedges", stats.hedges),
+            ("budget_refused", stats.budget_refused),
+            ("connects", stats.connects),
+            ("failed_connects", stats.failed_connects),
+        ]
     }
 
     fn connected(&self) -> Op {
@@ -132,7 +163,7 @@ impl Channel {
 
     /// Named as the schemes of addresses.
     fn transports(&self) -> Vec<&'static str> {
-        self.inner.transports().into_iter().map(|name| if name == "shared memory" { "shm" } else { name }).collect()
+        self.inner.transports().into_iter().map(to_scheme).collect()
     }
 
     /// A call that gets one message. The request is `bytes` or a `Receiver`.

@@ -12,14 +12,14 @@ use std::{
 
 use pyo3::prelude::*;
 use ucrpc::{
-    Bytes, CallContext, Metadata, Peer, Status, Streaming,
+    Bytes, CallContext, Deadline, Metadata, Peer, Status, Streaming,
     raw::{__private::BatchControl, call::Inherited, server::Stopping, wire::MessageBuf},
     transport::Transport,
 };
 
 use crate::{
     batches::Batches,
-    errors::{Entries, Failure, ReceivedEntries, invalid, to_entries, to_metadata, to_status},
+    errors::{Entries, Failure, ReceivedEntries, invalid, to_duration, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
     item::Item,
     layout::{self, Packed},
@@ -124,6 +124,27 @@ impl Request {
 
 #[pymethods]
 impl Request {
+    /// Makes a request that no caller has sent, for a test of a handler. It copies the pieces of the attachment.
+    #[new]
+    fn for_test(
+        metadata: Entries,
+        attachment: Vec<Bound<'_, PyAny>>,
+        timeout: Option<f64>,
+        identity: Option<String>,
+    ) -> PyResult<Self> {
+        let mut context = CallContext::default().with_attachment(pieces(&attachment)?.concat());
+        if let Some(identity) = identity {
+            context = context.with_identity(identity);
+        }
+        let arrival = Arrival { method: 0, message: Bytes::new(), messages: None, batches: None };
+        let mut request = Self::of_call(0, arrival, &mut context, Arc::default());
+        request.metadata = to_metadata(&metadata)?;
+        if let Some(timeout) = timeout {
+            request.inherited.deadline = Deadline::after(Instant::now(), to_duration(timeout)?);
+        }
+        Ok(request)
+    }
+
     #[getter]
     fn message(&self) -> &[u8] {
         &self.message

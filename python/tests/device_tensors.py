@@ -466,7 +466,7 @@ def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
     def stall(channel):
         sender, pieces = _native.pipe()
         sender.send(b'{"x":{"$array":"x"}}\n[["x","float32",[%d]]]\n' % N).wait()
-        return sender, channel._native.open("test.Pages/echo:pieces", pieces, None, None).wait()[0]
+        return sender, channel._reopen().open("test.Pages/echo:pieces", pieces, None, None).wait()[0]
 
     with ucrpc.Server(listen_address(UCX), service) as server:
         channels = [connected(server.address) for _ in range(2)]

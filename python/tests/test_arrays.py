@@ -285,12 +285,14 @@ def test_a_wrong_description_fails_one_call(client: ProbeClient, description: st
     with pytest.raises(ucrpc.Internal, match="array"):
         client.channel.call("test.Liar/answer", description.encode())
     request = type(
-        "Options", (), dict(timeout=None, key=None, repeatable=None, claim=None, is_lent=False, targets=[])
+        "Options",
+        (),
+        dict(timeout=None, key=None, repeatable=None, protection=None, claim=None, is_lent=False, targets=[]),
     )()
     request.metadata = [(b"ucrpc-arrays", description.encode())]
     request.send = [bytes(8)]
     with pytest.raises(ucrpc.InvalidArgument, match="array"):
-        client.channel._native.call("probe.Probe/Echo", b"", request, None).wait()  # type: ignore[union-attr]
+        client.channel._reopen().call("probe.Probe/Echo", b"", request, None).wait()
     assert echo(client, b"a") == ord("a")
 
 

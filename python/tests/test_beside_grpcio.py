@@ -48,7 +48,7 @@ def test_metadata_may_be_pairs(channel: ucrpc.Channel, kind: Any) -> None:
     ("given", "error", "text"),
     [
         ([("a", "1"), ("a", "2")], ValueError, "'a' twice"),
-        ([("a-bin", b"1")], TypeError, "maps str to str"),
+        ([("a", b"1")], TypeError, "maps str to str"),
         (("ab", "cd"), TypeError, r'\[\("key", "value"\)\]'),
         (iter([("a", "1")]), TypeError, "not as this list_iterator"),
     ],

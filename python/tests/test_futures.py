@@ -7,9 +7,12 @@ import threading
 import time
 import tracemalloc
 from collections.abc import Iterator
+from typing import Any
 
 import numpy as np
 import pytest
+import servers
+from probe_rpc import AsyncProbeClient, Note, ProbeClient
 from support import PATIENCE, listen_address, run_script, until
 
 import ucrpc
@@ -128,3 +131,33 @@ def test_a_program_can_leave_at_once(served: tuple[Log, str]) -> None:
         child.send_signal(signal.SIGINT)
         until(lambda: child.poll() is not None)
         assert "Traceback" not in child.stderr.read() and not served[0].is_open.is_set()
+
+
+def test_a_generated_client_and_a_raw_call_give_futures() -> None:
+    with (
+        servers.start("async", listen_address("tcp")) as server,
+        ProbeClient(server.address, timeout=PATIENCE) as client,
+    ):
+        # The channel is not connected yet, so these calls leave after their arrays have changed.
+        sent = np.zeros(100_000, np.uint8)
+        named = ucrpc.future(client.echo, Note(number=1), send={"x": sent})
+        plain = ucrpc.future(
+            client.channel.call, "probe.Probe/Echo", attachment=sent, into=(target := bytearray(b"x" * 100_000))
+        )
+        sent[:] = 1
+        assert (named.result().message.number, named.result().transport) == (1, "tcp")
+        assert not named.result().arrays["x"].any()
+        assert plain.result().attachment == target == bytes(100_000)
+        assert isinstance(ucrpc.future(client.absent, Note()).exception(), ucrpc.Unimplemented)
+
+
+def test_future_refuses_the_methods_of_a_client_that_it_cannot_start() -> None:
+    class Wrapped(ProbeClient):
+        def echo(self, request: Note, /, **options: Any) -> ucrpc.Reply[Note]:
+            return super().echo(request, **options)
+
+    client = Wrapped("tcp://127.0.0.1:1")
+    refused: list[Any] = [client.echo, client.count, client.sum, client.double, client.close, client.channel.connect]
+    for method in [*refused, AsyncProbeClient("tcp://127.0.0.1:1").echo]:
+        with pytest.raises(TypeError, match="stream"):
+            ucrpc.future(method, Note())

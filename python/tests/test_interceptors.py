@@ -137,8 +137,7 @@ def test_all_metadata_follows_a_result_in_pieces(kind: type[Plain], workers: int
             metadata = {"tenant": "ada", "ucrpc-trailer": ""}
             sent = None if is_upload else {"x": X}
             options = Prepared({"metadata": metadata, "send": sent, "timeout": PATIENCE}, STREAM_OPTIONS)
-            assert channel._native is not None
-            opening = channel._native.open(
+            opening = channel._reopen().open(
                 "test.Served/describe:pieces", pieces if is_upload else message, options, None
             )
             result, trailer = ucrpc.Stream(opening.wait()[0], None, _native.Unread.read, None)

@@ -96,7 +96,7 @@ async def break_off(channel: Any, step: int) -> None:
     sender.finish()
 
     with pytest.raises(ucrpc.InvalidArgument, match="ends before"):
-        replies, _ = await finish(channel._native.open(f"{NAME}/load:pieces", pieces, None, None))
+        replies, *_ = await finish(channel._reopen().open(f"{NAME}/load:pieces", pieces, None, None))
         await finish(replies.ready())
         replies.pop()
 

@@ -217,7 +217,7 @@ def announce(channel: Any, length: int) -> tuple[_native.Sender, Any]:
     """Begins to send an array, as a client of the test's own making."""
     sender, pieces = _native.pipe()
     sender.send(b'{"state":{"a":{"$array":"a"}}}\n[["a","int8",[%d]]]\n' % length).wait()
-    return sender, channel._native.open("test.Store/load:pieces", pieces, None, None).wait()[0]
+    return sender, channel._reopen().open("test.Store/load:pieces", pieces, None, None).wait()[0]
 
 
 def failure(replies: _native.Receiver) -> ucrpc.RpcError:
@@ -243,7 +243,7 @@ def test_a_client_that_lies_or_stalls_fails_only_its_call(kind: str, monkeypatch
             assert "stalled" in failure(replies).message
 
             patch.setattr(_served_pieces, "_MAX_SNAPSHOT", 0)
-            unread, _ = channel._native.open("test.Store/weights:pieces", b"{}", None, None).wait()
+            unread, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None).wait()
             until(lambda: len(store.errors) == 5)
             assert "stalled" in str(store.errors[-1])
             unread.close()
@@ -266,7 +266,7 @@ def test_async_handlers_share_a_limit_for_their_requests() -> None:
 def test_the_next_handler_does_not_change_a_result_that_is_leaving(kind: str) -> None:
     with served(kind) as (store, channel, remote):
         store.own = {"a": np.zeros(STALLING, "int8")}
-        replies, _ = channel._native.open("test.Store/weights:pieces", b"{}", None, None).wait()
+        replies, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None).wait()
         loading = ucrpc.future(remote.load, {"a": np.ones(STALLING, "int8")})
         with contextlib.suppress(TimeoutError):
             loading.result(0.2)

@@ -9,8 +9,8 @@ Three rules hold everywhere:
 - A received array is private and writable, unless you ask for a read-only view.
 - No thread of the native library takes the GIL.
 
-The log lines of the native library go to the logger "ucrpc", at the level that it had when the last channel or server
-was made.
+The log lines of the native library go to the logger "ucrpc", at the level that it had when the last server was made,
+or the last channel was first used.
 
 Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 """
@@ -38,6 +38,7 @@ from ._errors import (
     Unimplemented,
 )
 from ._futures import future
+from ._interceptors import ClientCall
 from ._memory import Region, freeze
 from ._native import Tls
 from ._options import CallOptions, ChannelOptions, StreamOptions
@@ -45,6 +46,7 @@ from ._received import Reply
 from ._server import Server, serve
 from ._service import Method, Service
 from ._serving import ServerOptions
+from ._stats import ChannelStats
 
 __version__: str = _native.VERSION
 
@@ -58,6 +60,8 @@ __all__ = [
     "Cancelled",
     "Channel",
     "ChannelOptions",
+    "ChannelStats",
+    "ClientCall",
     "Context",
     "DeadlineExceeded",
     "Internal",

@@ -1,14 +1,16 @@
 """The channel for asyncio."""
 
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _device, _native, _steps
 from ._async_stream import AsyncStream, send_all
 from ._binding import Binding, Proxy
-from ._caller import Caller, Producer, is_detached, parent
+from ._caller import Caller, Producer, is_detached, not_a_message, parent
 from ._errors import RpcError
+from ._interceptors import Interception
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
 from ._received import Reply, unpack_response
@@ -30,24 +32,26 @@ class AsyncChannel(Caller):
         """Calls "package.Service/Method" with a serialized message."""
         native = self._native or self._reopen()
         if type(message) is not bytes:
-            raise TypeError(f"the message must be bytes, not {type(message).__name__}: arrays go into send=")
-        if not options:
-            body, parts = await finish(native.call(method, message, None, parent()))
-            return Reply(body, None if parts is None else unpack_response(parts, None))
+            raise not_a_message(message)
+        if not options and self._hooks is None:
+            body, parts, route = await finish(native.call(method, message, None, parent()))
+            return Reply(body, None if parts is None else unpack_response(parts, None), route)
         with releasing_arrays:
             return await self._call(method, message, options)
 
     async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        if self._hooks is not None:
+            return await _steps.run_async(self._hooked(method, message, options))
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         if prepared.into or (_device.in_use and prepared.has_devices()):
             return await _steps.run_async(self._exchange(method, message, prepared))
-        body, parts = await finish(native.call(method, message, prepared, parent()))
-        return Reply(body, unpack_response(parts, prepared, body))
+        body, parts, route = await finish(native.call(method, message, prepared, parent()))
+        return Reply(body, unpack_response(parts, prepared, body), route)
 
     async def _upload(self, method: str, requests: AsyncIterator[bytes], options: CallOptions) -> Reply[bytes]:
         producer = Producer()
-        call = self._exchange(method, producer.messages, Prepared(options, CALL_OPTIONS))
+        call = self._hooked(method, producer.messages, options)
         sending = asyncio.create_task(send_all(requests, producer))
         try:
             return await _steps.run_async(call)
@@ -65,6 +69,21 @@ class AsyncChannel(Caller):
         options: CallOptions,
     ) -> AsyncStream[T]:
         native = self._native or self._reopen()
+        if self._hooks is None:
+            return self._new_stream(native, method, request, decode, options, None)
+        return self._hooks.opening(
+            native, method, options, functools.partial(self._new_stream, native, method, request, decode)
+        )
+
+    def _new_stream(
+        self,
+        native: _native.Channel,
+        method: str,
+        request: bytes | AsyncIterator[bytes],
+        decode: Callable[[_native.Unread], T],
+        options: CallOptions,
+        interception: Interception | None,
+    ) -> AsyncStream[T]:
         prepared = Prepared(options, STREAM_OPTIONS, is_deferred=True)
         # The call starts at the first read, which may come after the end of a `detached` block.
         inherits = not is_detached()
@@ -76,6 +95,7 @@ class AsyncChannel(Caller):
             await _steps.run_async(self._stage(prepared, parent() if inherits else None, streams=True))
 
         stream = AsyncStream(start, request, decode)
+        stream._call.interception = interception
         if prepared.has_devices():
             stream._call.stage = stage
         return stream
@@ -142,7 +162,7 @@ class AsyncChannel(Caller):
 
         Without this, the first calls to an `auto://` address may travel over TCP.
         """
-        await finish((self._native or self._reopen()).connected())
+        await finish(self._connected())
 
     async def close(self, *, cancel: bool = False) -> None:
         """Refuses further calls. The connections close when the calls and streams in flight have ended.

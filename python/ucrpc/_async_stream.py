@@ -7,8 +7,9 @@ from typing import Any, Self, TypeAlias, TypeVar
 from . import _native
 from ._caller import Producer
 from ._errors import Cancelled, RpcError
+from ._interceptors import Interception
 from ._reactor import Resumable, call_on, finish
-from ._received import Contents, Received, unpack_response
+from ._received import Answered, Contents, Route, unpack_response
 
 T_co = TypeVar("T_co", covariant=True)
 Start: TypeAlias = Callable[[bytes | _native.Receiver], _native.Op]
@@ -32,6 +33,8 @@ class _Call:
 
     def __init__(self, start: Start, request: bytes | AsyncIterator[bytes]):
         self.contents: Contents | None = None
+        self.route: Route | None = None
+        self.interception: Interception | None = None
         self.stage: Callable[[], Awaitable[None]] | None = None
         """Brings tensors to the host before the start. After a cancellation, the next read repeats it."""
         # In this order: unstarted, opening, and open. Otherwise it has failed or was closed before it was open.
@@ -67,7 +70,7 @@ class _Call:
         try:
             if (opened := await self._state.finish()) is None:
                 return
-            self._state, parts = opened
+            self._state, parts, self.route = opened
             self.contents = unpack_response(parts, None)
         except RpcError as error:
             self.fail(error)
@@ -107,8 +110,8 @@ class _Call:
                 message = messages.pop()
             if isinstance(self._state, RpcError):
                 raise self._state
-        except RpcError:
-            self.close()
+        except RpcError as error:
+            self._end(error)
             if self._producer is not None:
                 self._producer.raise_error()
             raise
@@ -116,7 +119,7 @@ class _Call:
             self._is_reading = False
 
         if message is None:
-            self.close()
+            self._end(None)
         return message
 
     def end_with(self, task: asyncio.Task[Any] | None) -> None:
@@ -141,10 +144,21 @@ class _Call:
             self.fail(Cancelled("the task that looped over the stream was cancelled: use `async with` to keep it open"))
 
     def fail(self, error: RpcError) -> None:
-        self.close()
+        self._release()
         self._state = error
+        self._end(error)
 
     def close(self) -> None:
+        self._release()
+        if self.interception is not None:
+            self.interception.cancel()
+
+    def _end(self, error: RpcError | None) -> None:
+        self._release()
+        if self.interception is not None:
+            self.interception.end(error)
+
+    def _release(self) -> None:
         if isinstance(self._state, Resumable):
             self._state.abandon()
         if isinstance(self._state, _native.Receiver):
@@ -160,10 +174,10 @@ class _Call:
             call_on(sending.get_loop(), sending.cancel)
 
 
-class AsyncStream(Received, AsyncIterator[T_co]):
+class AsyncStream(Answered, AsyncIterator[T_co]):
     """The messages that a server streams. If the stream breaks off, each further read raises an `RpcError`.
 
-    The call starts with `async with` or the first read. From then on, `metadata`, `arrays` and `views` are those of the
+    The call starts with `async with` or the first read. From then on, its properties are those of the
     response that opened the stream. A cancelled read leaves its message in the stream. Closing or dropping the stream
     cancels the call. Outside `async with`, so does cancelling a task that is in an `async for` over it. Further
     reads then raise `Cancelled`. A task that leaves its loop through `asyncio.timeout` can go on reading.
@@ -177,6 +191,9 @@ class AsyncStream(Received, AsyncIterator[T_co]):
         if self._call.contents is None:
             self._call.contents = Contents({}, {})
         return self._call.contents
+
+    def _get_route(self) -> Route | None:
+        return self._call.route
 
     def __aiter__(self) -> AsyncIterator[T_co]:
         return _Loop(self)

@@ -1,9 +1,10 @@
 """The caller's side of a `Service`: bound functions and proxies."""
 
+import functools
 import math
 import time
 import types
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from . import _arrays, _device, _errno, _json, _layout, _native
@@ -13,9 +14,9 @@ from ._decorators import signature_of
 from ._dtypes import Array
 from ._errors import Unimplemented, bad_request, bad_response
 from ._layout import Malformed
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
+from ._options import CALL_OPTIONS, PAYLOAD_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from ._pieces import SUFFIX, Incoming, Outgoing
-from ._received import Parts, Reply, receive_response, unpack_response
+from ._received import Reply, Response, receive_response, unpack_response
 from ._service import Method, public_methods
 from ._steps import Steps
 from ._targets import by_path, to_targets
@@ -74,10 +75,11 @@ class Binding:
         self.path = method if isinstance(method, str) else method._path
         self._signature = _UNKNOWN if isinstance(method, str) else method._signature
         self.is_stream: bool = is_stream or self._signature.is_stream
-        check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - {"send"})
+        check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - PAYLOAD_OPTIONS)
 
         self._options = options.copy()
-        self._into = self._options.pop("into", None)
+        # `to_targets` refuses a buffer without a name, because a result has no plain attachment.
+        self._into = cast(Mapping[str, _arrays.ArrayLike] | None, self._options.pop("into", None))
         self._lends = self._options.pop("lend", False)
         # The class of a proxy need not be the server's, so its defaults may be others.
         self._declared = method.signature if isinstance(method, _Declared) and method.has_defaults else None
@@ -85,14 +87,14 @@ class Binding:
         # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
         exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
         may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
-        self._pieces_from = 0.0 if may_use_pieces else math.inf
+        # No checksum covers the messages of a stream, which pieces are.
+        self._pieces_from = 0.0 if may_use_pieces and not options.get("checksum") else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
-        self._is_bare = not (options or self._may_get_huge)
+        self._is_bare = not (options or self._may_get_huge or caller._hooks)
 
     @property
     def has_deadline(self) -> bool:
-        timeout = self._options.get("timeout")
-        return (self._caller._settings.timeout if timeout is None else timeout) not in (None, math.inf)
+        return self._caller._has_deadline(self._options)
 
     def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         positional = self._signature.positional
@@ -124,7 +126,25 @@ class Binding:
         packed = _native.pack(arrays) if arrays else None
         if self._is_bare and (packed or not arrays):
             return channel.call(self.path, message, None, parent(), packed), None
+        if (hooks := self._caller._hooks) is None:
+            return self._start(channel, message, arrays, packed, is_deferred, self._options)
+        steps = functools.partial(self._as_steps, channel, message, arrays, packed, is_deferred)
+        return hooks.around(channel, self.path, self._options, steps)
 
+    def _as_steps(self, *arguments: Any) -> Steps[Any]:
+        """Takes the arguments of `_start`, and gives the call's result."""
+        call = self._start(*arguments)
+        return self.decode((yield call[0]), call[1]) if isinstance(call, tuple) else (yield from call)
+
+    def _start(
+        self,
+        channel: _native.Channel,
+        message: bytes,
+        arrays: dict[str, Array],
+        packed: _native.Packed | None,
+        is_deferred: bool,
+        options: CallOptions,
+    ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         if is_deferred and packed is None and not self._lends:
             arrays = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(arrays).items()}
         into = None if self._into is None else to_targets(self._into)
@@ -133,14 +153,14 @@ class Binding:
         if into:
             downloads = _needs_pieces(into) or (downloads and not all(map(_arrays.is_native, into.values())))
         if (uploads or downloads) and time.monotonic() >= self._pieces_from:
-            opening = Prepared({**self._options, "send": None if uploads else arrays}, CALL_OPTIONS)
+            opening = Prepared({**options, "send": None if uploads else arrays}, CALL_OPTIONS)
             if opening.timeout is None:
                 # The channel's own timeout would end when the stream is open.
                 opening.timeout = self._caller._settings.timeout
-            call = self._in_pieces(channel, parent(), opening, message, arrays, into, uploads)
+            call = self._in_pieces(channel, parent(), options, opening, message, arrays, into, uploads)
             return self._caller._owning(into, call, opening) if into else call
 
-        prepared = self._prepare(None if packed else arrays, into)
+        prepared = self._prepare(options, None if packed else arrays, into)
         if into and prepared:
             return self._caller._owning(into, self._whole(channel, parent(), prepared, message, packed), prepared)
         if _device.in_use and prepared and prepared.has_devices():
@@ -159,26 +179,29 @@ class Binding:
             return self.decode((yield channel.call(self.path, message, prepared, served, packed)), prepared)
 
         yield from self._caller._stage(prepared, served)
-        body, parts = yield channel.call(self.path, message, prepared, served, packed)
-        reply = yield from receive_response(parts, prepared, body)
+        reply = yield from receive_response(
+            (yield channel.call(self.path, message, prepared, served, packed)), prepared
+        )
         try:
-            return self._signature.result(body, reply.arrays)
+            return self._signature.result(reply.message, reply.arrays)
         except Malformed as error:
             raise bad_response(str(error)) from None
 
-    def _prepare(self, send: dict[str, Array] | None, into: dict[str, Array] | None) -> Prepared | None:
-        if not (self._options or send or into):
+    def _prepare(
+        self, options: CallOptions, send: dict[str, Array] | None, into: dict[str, Array] | None
+    ) -> Prepared | None:
+        if not (options or send or into):
             return None
         if send:
             _arrays.check_frame(send, bad_request)
 
-        prepared = Prepared({**self._options, "send": send} if send else self._options, CALL_OPTIONS)
+        prepared = Prepared({**options, "send": send} if send else options, CALL_OPTIONS)
         if into:
             prepared.receive_into(into)
         return prepared
 
-    def decode(self, response: tuple[bytes, Parts | None], prepared: Prepared | None) -> Any:
-        message, parts = response
+    def decode(self, response: Response, prepared: Prepared | None) -> Any:
+        message, parts, _ = response
         try:
             if prepared is not None and prepared.into:
                 if parts is not None and parts[2] and prepared.has_landed(_layout.find(parts[0]), parts[2]):
@@ -197,6 +220,7 @@ class Binding:
         self,
         channel: _native.Channel,
         served: _native.Request | None,
+        options: CallOptions,
         opening: Prepared,
         message: bytes,
         arrays: dict[str, Array],
@@ -209,7 +233,7 @@ class Binding:
 
         sender, pieces = _native.pipe()
         try:
-            replies, _ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
+            replies, *_ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
         except Unimplemented as error:
             # A handler may raise this too, and must not run twice.
             if SUFFIX not in error.message:
@@ -218,7 +242,7 @@ class Binding:
         else:
             return (yield from self._exchange(request, sender, replies, into))
 
-        if prepared := self._prepare(arrays, into):
+        if prepared := self._prepare(options, arrays, into):
             prepared.claim = opening.claim
         return (yield from self._whole(channel, served, prepared, message))
 
@@ -263,7 +287,7 @@ class Proxy:
             raise TypeError(f"a proxy needs a class or a Protocol, not {interface!r}")
         self._arguments = (bind, interface, name, options)
 
-        check_names(options, CALL_OPTIONS - {"send"})
+        check_names(options, CALL_OPTIONS - PAYLOAD_OPTIONS)
         for_streams = {key: value for key, value in options.items() if key in STREAM_OPTIONS}
         for member in public_methods(interface):
             # Binding the function to anything removes `self` from its signature.

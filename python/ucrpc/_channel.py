@@ -6,13 +6,15 @@ import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from . import _device, _native, _steps
+from . import _arrays, _device, _layout, _native, _steps
 from ._binding import Binding, Proxy
-from ._caller import Caller, Producer, claim_for, parent
+from ._caller import Caller, Producer, claim_for, not_a_message, parent
 from ._errors import RpcError
+from ._futures import Started
+from ._interceptors import Interception
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
-from ._received import Contents, Received, Reply, unpack_response
+from ._received import Answered, Contents, Reply, Route, unpack_response
 from ._service import Method
 from ._threads import start_thread
 from ._tracebacks import releasing_arrays
@@ -22,10 +24,10 @@ T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
 
-class Stream(Received, Iterator[T_co]):
+class Stream(Answered, Iterator[T_co]):
     """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
 
-    Closing or dropping it cancels the call. `metadata`, `arrays` and `views` are those of the response that opened it.
+    Closing or dropping it cancels the call. Its properties are those of the response that opened it.
     A closed stream has no more items, and a failed one raises at each read. In a forked child, it raises `Unavailable`.
     """
 
@@ -35,11 +37,15 @@ class Stream(Received, Iterator[T_co]):
         contents: Contents | None,
         decode: Callable[[_native.Unread], T_co],
         producer: Producer | None,
+        route: Route | None = None,
+        interception: Interception | None = None,
     ):
         self._messages = messages
         self._contents = contents
         self._decode = decode
         self._producer = producer
+        self._route = route
+        self._interception = interception
         # The native stream wakes only its last reader.
         self._reading = threading.Lock()
 
@@ -50,17 +56,26 @@ class Stream(Received, Iterator[T_co]):
             with self._reading:
                 ready.wait()
                 message = self._messages.pop()
-        except RpcError:
+        except RpcError as error:
+            if self._interception is not None:
+                self._interception.end(error)
             if self._producer is not None:
                 self._producer.raise_error()
             raise
         if message is None:
+            if self._interception is not None:
+                self._interception.end()
             raise StopIteration
         return self._decode(message)
 
     def close(self) -> None:
         """Cancels the call unless it has ended. Any thread may do this."""
-        self._messages.close()
+        try:
+            # A reader that waits would otherwise take the closing for the stream's end, and report a success.
+            if self._interception is not None:
+                self._interception.cancel()
+        finally:
+            self._messages.close()
 
     def __enter__(self) -> Self:
         return self
@@ -83,17 +98,27 @@ def _produce(requests: Iterator[bytes], producer: Producer) -> None:
     start_thread("ucrpc-send", lambda: context.run(send_all))
 
 
-def _start(binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+def _start(binding: Binding, /, *args: Any, **kwargs: Any) -> Started:
     """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
     call = binding.start(args, kwargs, is_deferred=True)
     if not isinstance(call, tuple):
-        return _steps.start(call)
+        return _steps.start(call), binding.has_deadline
     call[0].start()
-    return _result_of(*call, binding)
+    return _result_of(*call, binding), binding.has_deadline
 
 
 async def _result_of(op: _native.Op, prepared: Prepared | None, binding: Binding) -> Any:
     return binding.decode(await finish(op), prepared)
+
+
+def _snapshots(options: CallOptions) -> CallOptions:
+    """Copies what a call sends, so that its caller may change that while the call runs."""
+    copied = options.copy()
+    if (send := options.get("send")) is not None:
+        copied["send"] = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(send).items()}
+    if (attachment := options.get("attachment")) is not None:
+        copied["attachment"] = _arrays.snapshot(_arrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
+    return copied
 
 
 class Channel(Caller):
@@ -102,22 +127,24 @@ class Channel(Caller):
     The first call connects it, and it reconnects by itself, also in a forked child. Any thread may use it. Ctrl-C
     cancels a call. Wrong arguments raise `TypeError` or `ValueError`. `ChannelOptions` describes the keyword arguments.
 
-    A pickle of it has its settings, including `credentials` and the paths of `tls`. Under gevent, a call blocks the
-    other greenlets of its thread, so use gevent's thread pool there, instead of `ucrpc.future`.
+    A pickle of it has its settings, including `credentials`, `interceptors` and the paths of `tls`. Under gevent, a
+    call blocks the other greenlets of its thread, so use gevent's thread pool there, instead of `ucrpc.future`.
     """
 
     def call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Reply[bytes]:
         """Calls "package.Service/Method" with a serialized message."""
         native = self._native or self._reopen()
         if type(message) is not bytes:
-            raise TypeError(f"the message must be bytes, not {type(message).__name__}: arrays go into send=")
-        if not options:
-            body, parts = native.call(method, message, None, parent()).wait()
-            return Reply(body, None if parts is None else unpack_response(parts, None))
+            raise not_a_message(message)
+        if not options and self._hooks is None:
+            body, parts, route = native.call(method, message, None, parent()).wait()
+            return Reply(body, None if parts is None else unpack_response(parts, None), route)
         with releasing_arrays:
             return self._call(method, message, options)
 
     def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        if self._hooks is not None:
+            return _steps.run(self._hooked(method, message, options))
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         if _device.in_use and prepared.has_devices():
@@ -127,18 +154,26 @@ class Channel(Caller):
         try:
             if claim is not None and claim.is_waiting:
                 _steps.run(self._wait_for(claim, prepared))
-            body, parts = native.call(method, message, prepared, parent()).wait()
-            return Reply(body, unpack_response(parts, prepared, body))
+            body, parts, route = native.call(method, message, prepared, parent()).wait()
+            return Reply(body, unpack_response(parts, prepared, body), route)
         finally:
             if claim is not None:
                 claim.release()
 
+    def _starter(self, function: object) -> Callable[..., Started] | None:
+        """The way in which `future` starts a method of this channel."""
+        return self._start_call if function is Channel.call else None
+
+    def _start_call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Started:
+        if type(message) is not bytes:
+            raise not_a_message(message)
+        call = self._hooked(method, message, options if options.get("lend") else _snapshots(options))
+        return _steps.start(call), self._has_deadline(options)
+
     def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
         producer = Producer()
-        call = self._exchange(method, producer.messages, Prepared(options, CALL_OPTIONS))
-        _produce(requests, producer)
         try:
-            return _steps.run(call)
+            return _steps.run(self._hooked(method, producer.messages, options, lambda: _produce(requests, producer)))
         except RpcError:
             producer.raise_error()
             raise
@@ -149,20 +184,35 @@ class Channel(Caller):
         self, method: str, request: bytes | Iterator[bytes], decode: Callable[[_native.Unread], T], options: CallOptions
     ) -> Stream[T]:
         native = self._native or self._reopen()
+        if self._hooks is None:
+            return self._new_stream(native, method, request, decode, options, None)
+        return self._hooks.opening(
+            native, method, options, functools.partial(self._new_stream, native, method, request, decode)
+        )
+
+    def _new_stream(
+        self,
+        native: _native.Channel,
+        method: str,
+        request: bytes | Iterator[bytes],
+        decode: Callable[[_native.Unread], T],
+        options: CallOptions,
+        interception: Interception | None,
+    ) -> Stream[T]:
         prepared = Prepared(options, STREAM_OPTIONS)
         if prepared.has_devices():
             _steps.run(self._stage(prepared, parent(), streams=True))
 
         if isinstance(request, bytes):
-            messages, parts = native.open(method, request, prepared, parent()).wait()
-            return Stream(messages, unpack_response(parts, None), decode, None)
+            messages, parts, route = native.open(method, request, prepared, parent()).wait()
+            return Stream(messages, unpack_response(parts, None), decode, None, route, interception)
         producer = Producer()
         _produce(request, producer)
         try:
-            messages, parts = native.open(method, producer.messages, prepared, parent()).wait()
+            messages, parts, route = native.open(method, producer.messages, prepared, parent()).wait()
         finally:
             producer.messages.close()
-        return Stream(messages, unpack_response(parts, None), decode, producer)
+        return Stream(messages, unpack_response(parts, None), decode, producer, route, interception)
 
     @overload
     def bind(self, method: Method[P, Coroutine[Any, Any, T]], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
@@ -225,7 +275,7 @@ class Channel(Caller):
 
         Without this, the first calls to an `auto://` address may travel over TCP.
         """
-        (self._native or self._reopen()).connected().wait()
+        self._connected().wait()
 
     def close(self, *, cancel: bool = False) -> None:
         """Refuses further calls. The connections close when the calls and streams in flight have ended.

@@ -6,15 +6,15 @@ import contextvars
 import os
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from . import _arrays, _device, _layout, _metadata, _native, _staging
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
-from ._options import with_description
+from ._options import STREAM_OPTIONS, Prepared, check_no_arrays, with_description
 from ._reactor import finish
-from ._received import Contents, Received
+from ._received import Contents, Received, Reply
 from ._steps import Steps
 
 T_co = TypeVar("T_co", covariant=True)
@@ -25,14 +25,21 @@ _OWN_KEYS = (TRAILER_KEY, "ucrpc-claim")
 
 
 class Context(Received):
-    """The call that a handler serves: the caller's `metadata`, `arrays` and `views`, and what to `send` back."""
+    """The call that a handler serves: what the caller has sent with its message, and what to `send` back.
+
+    A test can construct one to call a handler without a server, and read `sent` afterwards. `metadata`, `send`,
+    `attachment` and `timeout` are the caller's options, and `identity` is what an authenticator would have returned.
+    Inside `with cx:`, it is what `ucrpc.context()` returns.
+    """
 
     __slots__ = (
         "_arguments",
         "_claim",
+        "_entered",
         "_has_written",
         "_held",
         "_is_in_pieces",
+        "_is_plain",
         "_request",
         "_response",
         "_result",
@@ -40,10 +47,30 @@ class Context(Received):
         "_written",
     )
 
-    def __init__(self, request: _native.Request):
+    def __init__(
+        self,
+        *,
+        metadata: _metadata.Metadata | None = None,
+        send: Mapping[str, ArrayLike] | None = None,
+        attachment: ArrayLike | None = None,
+        timeout: float | None = None,
+        identity: str | None = None,
+    ):
+        call = Prepared({"metadata": metadata, "send": send, "attachment": attachment}, STREAM_OPTIONS)
+        self._begin(_native.Request(call.metadata, call.send, timeout, identity))
+
+    def __enter__(self) -> Self:
+        self._entered = current.set(self)
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        current.reset(self._entered)
+
+    def _begin(self, request: _native.Request) -> None:
         self._request = request
         self._contents = None
-        self._response: tuple[dict[str, str], dict[str, Array]] | None = None
+        self._response: tuple[dict[str, str | bytes], dict[str, Array]] | None = None
+        self._is_plain = False
         # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
         self._arguments: dict[str, Array] | None = None
         self._result: dict[str, Array] | None = None
@@ -92,8 +119,14 @@ class Context(Received):
             self._arguments = _layout.unpack(metadata, attachment)
         return self._arguments
 
-    def send(self, arrays: Mapping[str, ArrayLike] | None = None, *, metadata: Mapping[str, str] | None = None) -> None:
-        """Adds arrays and metadata to the response. They are not sent if the handler raises.
+    def send(
+        self,
+        arrays: Mapping[str, ArrayLike] | None = None,
+        *,
+        attachment: ArrayLike | None = None,
+        metadata: Mapping[str, str | bytes] | None = None,
+    ) -> None:
+        """Adds metadata, and either arrays or an attachment, to the response. Nothing is sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
         A tensor on a GPU is cloned there, on the current stream.
@@ -106,14 +139,25 @@ class Context(Received):
             self._response = ({}, {})
         if metadata is not None:
             self._response[0].update(metadata)
+        if attachment is not None or self._is_plain:
+            check_no_arrays(arrays or (self._response[1] and not self._is_plain))
+        if attachment is not None:
+            arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
             for name, array in _arrays.to_arrays(arrays).items():
                 self._response[1][name] = _arrays.snapshot(array)
+        self._is_plain |= attachment is not None
+
+    @property
+    def sent(self) -> Reply[None]:
+        """The `metadata`, and the `arrays` or the `attachment`, that `send` has added to the response so far."""
+        metadata, arrays = self._response or ({}, {})
+        return Reply(None, Contents(_metadata.decode(_metadata.encode(metadata)), dict(arrays)))
 
     def _parts(self) -> tuple[_metadata.Entries, list[Array | bytes]] | None:
         if self._response is None:
             return None
-        return with_description(*self._response)
+        return with_description(*self._response, self._is_plain and len(self._response[1]) == 1)
 
     def _copy_result(self) -> None:
         if result := self._result:
@@ -217,6 +261,20 @@ class Context(Received):
     def identity(self) -> str | None:
         """What the server's authenticator has returned for the caller. `None` without an authenticator."""
         return self._request.identity
+
+
+class ServedContext(Context):
+    """The context of a request that a server has received."""
+
+    __slots__ = ()
+
+    if TYPE_CHECKING:
+
+        def __init__(self, request: _native.Request): ...
+
+    else:
+        # A constructor that calls this method would cost each request another frame.
+        __init__ = Context._begin
 
 
 def check_alive(request: _native.Request, when: str = "before the handler could run") -> None:

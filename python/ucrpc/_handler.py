@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias
 
 from . import _arrays, _device, _metadata, _native, _staging
-from ._context import Context, Requests, current
+from ._context import Context, Requests, ServedContext, current
 from ._damage import Damage
 from ._destination import Destination
 from ._errors import INTERNAL, Cancelled, RpcError
@@ -56,7 +56,7 @@ class Handler:
 
     async def serve(self, request: _native.Request, runner: Runner) -> None:
         """Answers a request. It needs a `contextvars.Context` that ends with the call."""
-        cx = Context(request)
+        cx = ServedContext(request)
         current.set(cx)
         try:
             if self._is_direct:

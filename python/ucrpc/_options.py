@@ -2,16 +2,17 @@
 
 import dataclasses
 import inspect
-from collections.abc import Mapping
-from typing import Any, Literal, TypedDict
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal, TypeAlias, TypedDict
 
 import numpy as np
 
 from . import _arrays, _device, _layout, _metadata
 from ._arrays import ArrayLike
 from ._dtypes import Array
+from ._interceptors import ClientInterceptor
 from ._native import Tls
-from ._targets import to_targets
+from ._targets import to_buffer, to_targets
 
 # Rust's default of 64 MiB would not fit the embedding matrix of a small model.
 MAX_MESSAGE = 1 << 30
@@ -36,7 +37,12 @@ class ChannelOptions(TypedDict, total=False):
     `tls`: Connects with TLS, and never without.
 
     `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
-      `trust_network`.
+      `trust_network`. A function is called before each call, on the caller's thread, so it should return a cached
+      token. When the token changes, later calls use new connections, while running ones end on the old ones.
+
+    `metadata`: Sent with every call. A call's own entries replace those with the same key.
+
+    `interceptors`: Functions that enclose each call, with the first one outermost. `ClientCall` describes them.
 
     `trust_network`: Lets credentials travel without TLS to any address.
 
@@ -67,7 +73,9 @@ class ChannelOptions(TypedDict, total=False):
 
     timeout: float | None
     tls: Tls | None
-    credentials: bytes | None
+    credentials: bytes | Callable[[], bytes] | None
+    metadata: _metadata.Metadata | None
+    interceptors: Sequence[ClientInterceptor]
     trust_network: bool
     require_rdma: bool | None
     balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
@@ -102,11 +110,22 @@ class StreamOptions(TypedDict, total=False):
     `timeout`: Seconds until the call fails, including connecting, retries and the whole stream. `None` leaves it to the
       channel, and `math.inf` lifts the channel's limit.
 
-    `metadata`: What the handler gets as `Context.metadata`: a mapping, or a list of pairs with distinct keys.
+    `metadata`: What the handler gets as `Context.metadata`: a mapping, or a list of pairs with distinct keys. Values
+      are strings, or `bytes` if the key ends in "-bin".
 
     `send`: What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
       Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
       message may take 8 MiB.
+
+    `attachment`: What the handler gets as `Context.attachment`: the bytes of one buffer, without a name or a dtype. Do
+      not change them until the call has returned or raised. A call has either this or `send`.
+
+    `compression`: Compresses the request's message with "gzip", "lz4", "snappy" or "zlib". Arrays, attachments and the
+      messages of a stream are not compressed.
+
+    `checksum`: `True` protects the request's message and its arrays or attachment with CRC-32C. "message" protects only
+      the message, for brpc up to 1.17. The messages of a stream are not covered, so such a call never travels in
+      pieces, and must have less than 2 GiB.
 
     `key`: With consistent hashing, calls with the same key go to the same server.
 
@@ -116,6 +135,9 @@ class StreamOptions(TypedDict, total=False):
     timeout: float | None
     metadata: _metadata.Metadata | None
     send: Mapping[str, ArrayLike] | None
+    attachment: ArrayLike | None
+    compression: Literal["gzip", "lz4", "snappy", "zlib"] | None
+    checksum: bool | Literal["message"]
     key: str | bytes | None
     repeatable: bool | None
 
@@ -128,13 +150,14 @@ class CallOptions(StreamOptions, total=False):
       arbitrary. If another call of this process receives into any of these bytes, this one waits within its deadline
       before it is sent. `Service.method` says which calls share the memory of a handler instead. A server that stores
       arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose
-      dtype and shape nothing can check.
+      dtype and shape nothing can check. In place of a dictionary, a contiguous buffer receives the bytes of the
+      response's attachment. It may be longer than those, and `Reply.attachment` is then the part that was filled.
 
     `lend`: `ucrpc.future` reads the arguments' arrays during the call instead of copying them first. Do not change them
       until the future is done. Calls that wait never make that copy.
     """
 
-    into: Mapping[str, ArrayLike] | None
+    into: Mapping[str, ArrayLike] | ArrayLike | None
     lend: bool
 
 
@@ -158,22 +181,60 @@ def check_types(settings: Any, options: Mapping[str, object]) -> None:
 
 
 def with_description(
-    metadata: _metadata.Metadata | None, arrays: dict[str, Array]
+    metadata: _metadata.Metadata | None, arrays: dict[str, Array], is_plain: bool = False
 ) -> tuple[_metadata.Entries, list[Array | bytes]]:
-    """The metadata of a message that has these packed arrays, and the pieces of its attachment."""
+    """The metadata of a message that has these packed arrays, and the pieces of its attachment.
+
+    With `is_plain`, the only array is an attachment, and gets no description.
+    """
     entries = _metadata.encode(metadata) if metadata else []
     if not arrays:
         return entries, []
+    if is_plain:
+        return entries, [*arrays.values()]
 
     text, trailer = _layout.describe(arrays)
     entries.append((_layout.ENCODED_KEY, text.encode()))
     return entries, [*arrays.values(), trailer] if trailer else [*arrays.values()]
 
 
+def check_no_arrays(arrays: object) -> None:
+    """Raises if a message with an attachment also has `arrays`."""
+    if arrays:
+        raise ValueError("a message has either arrays or an attachment: send the attachment as one of the arrays")
+
+
+# The name of the compression, whether there is a checksum, and whether it covers the attachment.
+Protection: TypeAlias = tuple[str | None, bool, bool]
+
+
+def _protection(options: StreamOptions) -> Protection:
+    compression = options.get("compression")
+    if not isinstance(compression, str | None):
+        raise TypeError(f'compression must be a name such as "gzip", not {type(compression).__name__}')
+    checksum = options.get("checksum", False)
+    if checksum not in (False, True, "message"):
+        raise ValueError(f'checksum is {checksum!r}: use True, False or "message"')
+    return compression, bool(checksum), checksum != "message" and bool(checksum)
+
+
 class Prepared:
     """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
 
-    __slots__ = ("_expected", "claim", "into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
+    __slots__ = (
+        "_expected",
+        "claim",
+        "has_buffer",
+        "into",
+        "is_lent",
+        "key",
+        "metadata",
+        "protection",
+        "repeatable",
+        "send",
+        "targets",
+        "timeout",
+    )
 
     def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
         check_names(options, known)
@@ -181,24 +242,36 @@ class Prepared:
         self.repeatable = options.get("repeatable")
         key = options.get("key")
         self.key = key.encode() if isinstance(key, str) else key
+        self.protection = _protection(options) if "compression" in options or "checksum" in options else None
 
         self.is_lent = False
         arrays = {}
-        if (send := options.get("send")) is not None:
+        send = options.get("send")
+        if (attachment := options.get("attachment")) is not None:
+            check_no_arrays(send)
+            send = {_layout.PLAIN: attachment}
+        if send is not None:
             arrays = _arrays.to_arrays(send)
             if is_deferred:
                 arrays = {name: _arrays.packed_copy(it) for name, it in arrays.items()}
             else:
                 arrays = {name: _arrays.packed(it) for name, it in arrays.items()}
                 self.is_lent = not all(map(_arrays.is_immutable, arrays.values()))
-        self.metadata, self.send = with_description(options.get("metadata"), arrays)
+        self.metadata, self.send = with_description(options.get("metadata"), arrays, attachment is not None)
 
         self._expected = ("", b"")
         self.into: dict[str, Array] | None = None
         self.targets: list[Array] = []
         self.claim: int | None = None
-        if (into := options.get("into")) is not None:
+        self.has_buffer = False
+        """`into` is one buffer for an attachment of any length that fits."""
+        if (into := options.get("into")) is None:
+            return
+        if type(into) is dict or isinstance(into, Mapping):
             self.receive_into(to_targets(into))
+        else:
+            self.has_buffer = True
+            self.receive_into(to_buffer(into))
 
     def receive_into(self, into: dict[str, Array]) -> None:
         self.into = into
@@ -222,3 +295,5 @@ class Prepared:
 
 CALL_OPTIONS = CallOptions.__optional_keys__
 STREAM_OPTIONS = StreamOptions.__optional_keys__
+# A bound function has no such options, because its arguments are what it sends.
+PAYLOAD_OPTIONS = frozenset({"attachment", "send"})

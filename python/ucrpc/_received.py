@@ -1,4 +1,4 @@
-"""What arrives with a message: metadata and arrays."""
+"""What arrives with a message: metadata, and arrays or an attachment."""
 
 from collections.abc import Container
 from typing import Any, Generic, TypeAlias, TypeVar
@@ -10,25 +10,76 @@ from ._dtypes import Array
 from ._errors import bad_response
 from ._options import Prepared
 from ._steps import Steps
+from ._whereabouts import Whereabouts
 
 T_co = TypeVar("T_co", covariant=True)
 
 # Metadata, the attachment, and how many of its bytes are in the caller's arrays instead.
 Parts: TypeAlias = tuple[_metadata.Entries, _native.Buffer | None, int]
+# The transport that has carried a response, and the number of attempts.
+Route: TypeAlias = tuple[str, int]
+# What the native module gives for a call that gets one message.
+Response: TypeAlias = tuple[bytes, Parts | None, Route]
+
+# Arrow's columns need 8 bytes, and its decimals 16.
+_ALIGNMENT = 16
+_NO_BYTES = np.frombuffer(b"", np.uint8)
+
+
+class _NoArrays(dict[str, Array]):
+    """The arrays of a message without any. On the wire, an empty attachment is the same as none."""
+
+    def __missing__(self, name: str) -> Array:
+        if name != _layout.PLAIN:
+            raise KeyError(name)
+        return np.empty(0, np.uint8)
 
 
 class Contents:
     """The metadata and the arrays of one message. `sources` are views of the attachment, or `placed` by the caller."""
 
-    __slots__ = ("arrays", "metadata", "placed", "sources", "uploads")
+    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "uploads")
 
-    def __init__(self, metadata: dict[str, str], sources: dict[str, Array], placed: Container[str] = ()):
+    def __init__(self, metadata: dict[str, Any], sources: dict[str, Array], placed: Container[str] = ()):
         self.metadata = metadata
         self.sources = sources
         self.placed = placed
         self.arrays: dict[str, Array] | None = None
         self.uploads: tuple[list[Array], list[Array]] | None = None
         """Targets on a device that are not filled yet, and their sources."""
+        self.elsewhere: dict[str, Whereabouts] | None = None
+        """Arrays of the caller that must not be kept. `sources` and `arrays` have placeholders for them."""
+
+    @classmethod
+    def with_targets(cls, metadata: dict[str, Any], others: dict[str, Array], targets: dict[str, Array]) -> "Contents":
+        """The contents of a response whose `targets` are the caller's memory, which is the caller's again."""
+        contents = cls(metadata, others | targets, frozenset(targets))
+        if elsewhere := {name: found for name, it in targets.items() if (found := Whereabouts.of(it))}:
+            contents.elsewhere = elsewhere
+            contents.sources |= dict.fromkeys(elsewhere, _NO_BYTES)
+        return contents
+
+    def complete(self, arrays: dict[str, Array]) -> dict[str, Array]:
+        """Replaces the placeholders in `sources` or `arrays`, in a copy."""
+        if self.elsewhere is None:
+            return arrays
+        return arrays | {name: it.find() for name, it in self.elsewhere.items()}
+
+    def align(self, name: str) -> None:
+        """Copies the source with this name, if there is one and it is not aligned."""
+        source = self.sources.get(name)
+        if name in self.placed or not isinstance(source, np.ndarray):
+            return
+        if source.__array_interface__["data"][0] % _ALIGNMENT:
+            # The data of `bytes` is aligned, and can be sent on without another copy.
+            self.sources = self.sources | {name: type(source)(source.shape, source.dtype, source.tobytes())}
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return (
+            Contents,
+            (self.metadata, self.complete(self.sources)),
+            (None, {"arrays": self.arrays and self.complete(self.arrays)}),
+        )
 
 
 class Received:
@@ -44,9 +95,26 @@ class Received:
         return self._contents
 
     @property
-    def metadata(self) -> dict[str, str]:
-        """The metadata that the other side has sent."""
+    def metadata(self) -> dict[str, Any]:
+        """The metadata that the other side has sent. Values are strings, or `bytes` if the key ends in "-bin"."""
         return self._get().metadata
+
+    @property
+    def attachment(self) -> memoryview:
+        """The bytes that the other side has sent next to its message. They are read-only, and empty if there are none.
+
+        They are aligned to 16 bytes, which costs a copy if they have not arrived so. After `into`, they are the part of
+        that memory which was filled. One named array also counts as an attachment, but several raise `ValueError`.
+        """
+        contents = self._get()
+        if not contents.sources:
+            return memoryview(b"")
+        if len(contents.sources) > 1:
+            raise ValueError(f"the message has {len(contents.sources)} arrays with names: read arrays or views")
+        [name] = contents.sources
+        contents.align(name)
+        array = contents.complete(contents.sources)[name]
+        return np.ascontiguousarray(array).reshape(-1).view(np.uint8).data.toreadonly()
 
     @property
     def arrays(self) -> dict[str, Array]:
@@ -58,15 +126,38 @@ class Received:
         if contents.arrays is None:
             placed = contents.placed
             contents.arrays = {name: it if name in placed else it.copy() for name, it in contents.sources.items()}
-        return contents.arrays
+        return contents.complete(contents.arrays) or _NoArrays()
 
     @property
     def views(self) -> dict[str, Array]:
-        """The same arrays without a copy. They are read-only, and may be unaligned.
+        """The same arrays without a copy. They are read-only, and may be unaligned, unlike an `attachment`.
 
         torch ignores that, and writing through it can crash the process or change the peer's memory.
         """
-        return {name: _read_only(array) for name, array in self._get().sources.items()}
+        contents = self._get()
+        contents.align(_layout.PLAIN)
+        return {name: _read_only(array) for name, array in contents.complete(contents.sources).items()} or _NoArrays()
+
+
+class Answered(Received):
+    """The properties that replies and streams have in common."""
+
+    __slots__ = ()
+
+    _route: Route | None
+
+    def _get_route(self) -> Route | None:
+        return self._route
+
+    @property
+    def transport(self) -> str | None:
+        """What has carried the response: "shm", "ucx", "tcp", "unix" or "mem". `None` if no server has answered."""
+        return None if (route := self._get_route()) is None else route[0]
+
+    @property
+    def attempts(self) -> int:
+        """How often the request was sent, including retries and hedges. 0 if no server has answered."""
+        return 0 if (route := self._get_route()) is None else route[1]
 
 
 def _read_only(array: Array) -> Array:
@@ -77,14 +168,18 @@ def _read_only(array: Array) -> Array:
     return view
 
 
-class Reply(Received, Generic[T_co]):
-    """The response to a call: its `message`, and its `metadata`, `arrays` and `views`."""
+class Reply(Answered, Generic[T_co]):
+    """The response to a call: its `message`, what has come with that, and its `transport` and `attempts`.
 
-    __slots__ = ("message",)
+    Keeping a reply does not keep the `mmap` or `bytearray` of its `into` from being closed or resized.
+    """
 
-    def __init__(self, message: T_co, contents: Contents | None = None):
+    __slots__ = ("_route", "message")
+
+    def __init__(self, message: T_co, contents: Contents | None = None, route: Route | None = None):
         self.message = message
         self._contents = contents
+        self._route = route
 
     def __repr__(self) -> str:
         return f"Reply({self.message!r}, arrays={list(self._get().sources)}, metadata={self.metadata})"
@@ -99,11 +194,13 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
     metadata = _metadata.decode(entries)
     description = metadata.pop(_layout.KEY, None)
     attachment: Any = b"" if buffer is None else buffer
-    if into and description is None and (length := landed or len(attachment)):
-        description = _assume_description(into, length)
+    if prepared and into and prepared.has_buffer:
+        return Contents.with_targets(metadata, {}, {_layout.PLAIN: _fill(into[_layout.PLAIN], attachment, landed)})
+    if into and description is None:
+        description = _assume_description(into, landed or len(attachment))
     if prepared and into and landed:
         if prepared.has_landed(description, landed):
-            return Contents(metadata, into, into)
+            return Contents.with_targets(metadata, {}, into)
         # The bytes have arrived before their description, and are in the wrong places.
         attachment = np.concatenate([array.reshape(-1).view(np.uint8) for array in prepared.targets])[:landed]
     try:
@@ -121,25 +218,39 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
             np.copyto(target, sources[names[path]])
 
     placed = {name: given[path] for path, name in names.items()} | given
-    contents = Contents(metadata, sources | placed, placed)
+    contents = Contents.with_targets(metadata, sources, placed)
     if on_device:
         contents.uploads = [into[path] for path in on_device], [sources[names[path]] for path in on_device]
     return contents
 
 
-def receive_response(parts: Parts | None, prepared: Prepared, message: bytes) -> Steps[Reply[bytes]]:
+def _fill(target: Array, attachment: Any, landed: int) -> Array:
+    """Returns the part of `target` with the attachment, which is copied unless `landed` bytes are there already."""
+    if landed:
+        return target[:landed]
+    if len(attachment) > len(target):
+        raise ValueError(f"the response's attachment has {len(attachment)} bytes, but into has only {len(target)}")
+    filled = target[: len(attachment)]
+    np.copyto(filled, np.frombuffer(attachment, np.uint8))
+    return filled
+
+
+def receive_response(response: Response, prepared: Prepared) -> Steps[Reply[bytes]]:
     """Like `unpack_response`, and also fills the targets on a device."""
+    message, parts, route = response
     contents = unpack_response(parts, prepared, message)
     if contents is not None and contents.uploads is not None:
         yield from _staging.copy(*contents.uploads)
         contents.uploads = None
-    return Reply(message, contents)
+    return Reply(message, contents, route)
 
 
-def _assume_description(into: dict[str, Array], length: int) -> str:
+def _assume_description(into: dict[str, Array], length: int) -> str | None:
     """Plain bytes fill one array of their length. Several could be in any order, and would be exchanged unnoticed."""
     sizes = [array.nbytes for array in into.values()]
     if sizes != [length]:
+        if length == 0:
+            return None
         raise ValueError(
             f"the response has {length} bytes without the metadata {_layout.KEY}, so into must be one array of that "
             f"length, but it has {len(sizes)} with {sum(sizes)} bytes"

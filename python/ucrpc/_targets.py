@@ -4,10 +4,12 @@ import itertools
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+import numpy as np
+
 from . import _arrays, _dtypes, _json
 from ._arrays import ArrayLike
 from ._dtypes import Array
-from ._layout import Form
+from ._layout import PLAIN, Form
 
 # The peer chooses the paths among which an error finds its example, so their number and length have limits.
 _MAX_EXAMPLES = 10_000
@@ -31,6 +33,21 @@ def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
         if 0 in array.strides and _repeats_elements(array):
             raise ValueError(f"into[{name!r}] is broadcast or expanded, so its elements share their memory")
     return targets
+
+
+def to_buffer(into: Any) -> dict[str, Array]:
+    """The target for `into=buffer`, which is one array of all its bytes."""
+    try:
+        target = _arrays.to_array(into)
+    except TypeError as error:
+        raise TypeError(f'into takes a buffer, or arrays with names as in {{"x": x}}: {error}') from None
+    if not isinstance(target, np.ndarray):
+        raise TypeError('a tensor on a device needs a name, as in into={"x": x}')
+    if not target.flags.writeable:
+        raise ValueError("into is read-only")
+    if not target.flags.c_contiguous:
+        raise ValueError("into must be contiguous to receive an attachment")
+    return {PLAIN: target.reshape(-1).view(np.uint8)}
 
 
 def _repeats_elements(array: Array) -> bool:

@@ -3,7 +3,7 @@
 import dataclasses
 import functools
 import sys
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, symbol_database
@@ -16,6 +16,7 @@ from ._channel import Channel, Stream
 from ._context import Context
 from ._decorators import is_async, signature_of
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
+from ._futures import Started
 from ._handler import Handler, as_async
 from ._native import Unread
 from ._options import CallOptions, ChannelOptions, StreamOptions
@@ -134,7 +135,10 @@ class Rpc(Generic[Q, R]):
         return self._decode(item.read())
 
     def _reply(self, reply: Reply[bytes]) -> Reply[R]:
-        return Reply(self._decode(reply.message), reply._contents)
+        return Reply(self._decode(reply.message), reply._contents, reply._route)
+
+    async def _reply_of(self, call: Coroutine[Any, Any, Reply[bytes]]) -> Reply[R]:
+        return self._reply(await call)
 
     def _options(self, options: StreamOptions) -> CallOptions:
         return cast(CallOptions, {"repeatable": True, **options} if self.repeatable else options)
@@ -183,6 +187,22 @@ def _no_options(options: ChannelOptions) -> None:
         raise TypeError(f"a client that shares a channel has no options: give {', '.join(options)} to the channel")
 
 
+class _Starting:
+    """Takes the place of a client in its generated methods, so that they start their call and do not wait for it."""
+
+    def __init__(self, channel: Channel):
+        self._channel = channel
+
+    def _call(self, rpc: Rpc[Q, R], request: Q, options: CallOptions) -> Started:
+        call, has_deadline = self._channel._start_call(rpc.path, rpc._encode(request), **rpc._options(options))
+        return rpc._reply_of(call), has_deadline
+
+    def _upload(self, rpc: Rpc[Q, R], *_: object) -> Started:
+        raise TypeError(f"future cannot start {rpc.path}, because that method streams")
+
+    _download = _exchange = _upload
+
+
 class Client:
     """The base of the generated blocking clients."""
 
@@ -198,6 +218,13 @@ class Client:
 
     def _call(self, rpc: Rpc[Q, R], request: Q, options: CallOptions) -> Reply[R]:
         return rpc._reply(self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
+
+    def _starter(self, function: Callable[..., Any]) -> Callable[..., Started] | None:
+        """The way in which `future` starts a method of this client. A method that a subclass has written has none."""
+        generated = (kind for kind in type(self).__mro__ if Client in kind.__bases__)
+        if not any(vars(kind).get(function.__name__) is function for kind in generated):
+            return None
+        return functools.partial(function, _Starting(self.channel))
 
     def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: CallOptions) -> Reply[R]:
         with releasing_arrays:
