@@ -90,7 +90,7 @@ fn split_group(number: u32, all: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Takes the number and the wire type of a record.
-#[inline(always)]
+#[inline]
 fn take_key(rest: &mut &[u8]) -> Option<(u32, WireType)> {
     let key = u32::try_from(take_varint(rest)?).ok().filter(|key| key >> 3 != 0)?;
     Some((key >> 3, WireType::try_from(u64::from(key & 7)).ok()?))

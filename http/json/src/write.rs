@@ -3,6 +3,8 @@
 //! Records may come in any order, and later ones override or extend earlier ones. So the writer first steps over the records of a
 //! message, without looking into them, and then converts those that count. Besides the output, it holds only where the fields of the open
 //! messages are, and the entries of an open map.
+//!
+//! A group has no length, so stepping over one also steps over the groups directly within it. prost allows 100 levels of those.
 
 mod index;
 mod map;
@@ -20,7 +22,7 @@ use crate::{
     schema::pools::{Others, schema_of},
 };
 
-/// The first allocation for the JSON is longer than the message by this many bytes, so that a few keys fit as well.
+/// The first allocation for the JSON has room for the whole message as base64, and this many more bytes for a few keys.
 const SPARE: usize = 256;
 
 /// How JSON is spread over lines.
@@ -62,7 +64,7 @@ fn formatted(
     format: impl JsonFormat,
 ) -> Result<Vec<u8>, Error> {
     let (schema, others) = (&*schema_of(descriptor.parent_pool()), &Others::new(others));
-    let mut json = Vec::with_capacity(message.len() + SPARE);
+    let mut json = Vec::with_capacity(message.len() + message.len() / 3 + SPARE);
     let out = JsonWriter::with_format(&mut json, format);
     let mut writer = Writer { out, index: &mut Index::new(), schema, others, dialect, level: 0 };
     writer.whole_message(message, schema.described_by(descriptor), &Place::default())?;

@@ -266,6 +266,25 @@ fn a_message_that_contains_itself_too_often_is_refused() {
     assert!(to_json(&(0..2000).fold(Vec::new(), wrap), Tool).unwrap_err().ends_with(" deep"));
 }
 
+#[test]
+fn well_known_types_are_refused_before_the_stack_overflows() {
+    let wrap = |key: &[u8], inner: Vec<u8>| [key, &prost_length(inner.len()), &inner].concat();
+    let lists = (0..300).fold(Vec::new(), |value, _| wrap(b"\x32", wrap(b"\x0a", value)));
+    let objects = (0..300).fold(Vec::new(), |value, _| wrap(b"\x2a", wrap(b"\x0a", wrap(b"\x12", value))));
+    let anys = (0..300).fold(Vec::new(), |any, _| wrap(b"\x0a\x14/google.protobuf.Any\x12", any));
+    for message in [wrap(b"\xa2\x02", lists), wrap(b"\xa2\x02", objects), wrap(b"\xfa\x01", anys)] {
+        assert!(to_json(&message, Protobuf).unwrap_err().ends_with("nested more than 202 deep"));
+    }
+    for (key, open, close) in [
+        ("value", r#"{"a":"#, "}"),
+        ("any", r#"{"value":"#, r#","@type":"/google.protobuf.Any"}"#),
+        ("inner", r#"{"byName":[{"value":"#, r#","key":""}]}"#),
+    ] {
+        let json = format!(r#"{{"{key}":{}{{}}{}}}"#, open.repeat(9999), close.repeat(9999));
+        assert!(from_json(&json, Tool).unwrap_err().ends_with("nested more than 128 deep"), "{key}");
+    }
+}
+
 fn prost_length(len: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     prost::encode_length_delimiter(len, &mut bytes).unwrap();

@@ -38,7 +38,7 @@ fn many_small_items_take_little_more_than_their_json() {
 }
 
 #[test]
-fn a_long_key_is_not_copied_for_each_value_below_it() {
+fn repeated_keys_and_many_faults_take_little_memory() {
     let _alone = ALONE.lock();
     let (schema, key) = (&*checks::ALL, "\u{10ffff}".repeat(2500));
     let repeated = format!(r#"{{"byName":[{{"key":"{key}"{}}}]}}"#, r#","value":{}"#.repeat(5000));
@@ -46,7 +46,8 @@ fn a_long_key_is_not_copied_for_each_value_below_it() {
     let faults: String = (0..5000).map(|number| format!(r#""{number}":"no number","#)).collect();
     let faults = (0..3)
         .fold(format!(r#"{{"byId":{{{faults}"0":0}}}}"#), |inner, _| format!(r#"{{"byName":{{"{key}":{inner}}}}}"#));
-    for json in [repeated, faults] {
+    let replaced = format!(r#"{{"byName":{{{}"":{{}}}}}}"#, r#""":0,"#.repeat(5000));
+    for json in [repeated, faults, replaced] {
         for dialect in [Dialect::Brpc, Dialect::Lenient] {
             let (_, taken) = peak(|| read(json.as_bytes(), schema, &[], dialect));
             assert!(taken < 10 * json.len(), "{taken} bytes for {}", json.len());

@@ -125,7 +125,7 @@ impl<'j> Cursor<'j> {
     }
 
     /// Works like [`Self::token`], but returns a number as a [`Token::Float`].
-    #[inline(always)]
+    #[inline]
     pub(super) fn float_token(&mut self) -> Token<'j> {
         let start = self.position();
         match self.first.is_num().then(|| self.parser.known_float(self.first)) {
@@ -142,7 +142,7 @@ impl<'j> Cursor<'j> {
     }
 
     /// Moves to the next item of a list, or passes the list's end and returns false. With `is_first`, the cursor is at the list.
-    #[inline(always)]
+    #[inline]
     pub(super) fn next_item(&mut self, is_first: bool) -> bool {
         match if is_first { self.parser.known_array() } else { self.parser.array_step() } {
             Ok(Some(first)) => {

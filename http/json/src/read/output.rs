@@ -48,13 +48,13 @@ impl Output {
         self.bytes.len()
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn put(&mut self, record: &Record<'_>) {
         record.put(&mut self.bytes);
     }
 
     /// Writes an item of a packed list.
-    #[inline(always)]
+    #[inline]
     pub(super) fn put_value(&mut self, record: &Record<'_>) {
         record.put_value(&mut self.bytes);
     }

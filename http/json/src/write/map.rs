@@ -1,7 +1,7 @@
 //! Writes a map as an object with sorted keys.
 
 use core::fmt::NumBuffer;
-use std::ops::Range;
+use std::{cmp::Reverse, ops::Range};
 
 use jiter::JsonFormat;
 
@@ -48,7 +48,8 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
         at: &Place<'_>,
     ) -> Result<(), Error> {
         let (key_field, value_field, base) = (&pair.fields[0], &pair.fields[1], self.index.len());
-        let mut entries = Vec::new();
+        let count = self.index[own.clone()].iter().map(|run| records(run.bytes).count()).sum();
+        let mut entries = Vec::with_capacity(count);
         for run in own {
             for record in records(self.index[run].bytes) {
                 check_wire(&record, field, at)?;
@@ -59,9 +60,8 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
                 self.index.truncate(base);
             }
         }
-        // Of the entries with one key, the last counts.
-        entries.reverse();
-        entries.sort_by_key(|(key, _)| *key);
+        // Of the entries with one key, the last counts. All lie in one buffer, so their addresses tell their order.
+        entries.sort_unstable_by_key(|(key, entry)| (*key, Reverse(entry.as_ptr())));
         entries.dedup_by_key(|(key, _)| *key);
 
         self.open_object(at)?;
