@@ -110,14 +110,17 @@ async def read(remote: Any) -> None:
 async def act(chance: random.Random, channel: Any, step: int, reads: bool) -> None:
     """One drawn call, which may not fit, break off, time out or be cancelled."""
     await asyncio.sleep(chance.random() * 0.02)
-    remote = channel.proxy(Engine, NAME, timeout=chance.choice([PATIENCE, PATIENCE, chance.random() * 0.03]))
+    timeout = chance.choice([PATIENCE, PATIENCE, chance.random() * 0.03])
+    remote = channel.proxy(Engine, NAME, timeout=timeout)
     calls = [lambda: remote.load(step, placed(model(step)))] * 4
     calls += [lambda: remote.load(step, model(step, "int64")), lambda: break_off(channel, step)]
     call = asyncio.ensure_future(chance.choice(calls + [lambda: read(remote)] * reads)())
     if chance.random() < 0.3:
         asyncio.get_running_loop().call_later(chance.random() * 0.03, call.cancel)
 
-    with contextlib.suppress(asyncio.CancelledError, ucrpc.DeadlineExceeded, ucrpc.InvalidArgument):
+    # A busy server refuses a call that has waited for most of its timeout.
+    shed = [ucrpc.ResourceExhausted] if timeout < PATIENCE else []
+    with contextlib.suppress(asyncio.CancelledError, ucrpc.DeadlineExceeded, ucrpc.InvalidArgument, *shed):
         await call
     if reads:
         await read(channel.proxy(Engine, NAME))
