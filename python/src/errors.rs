@@ -43,10 +43,25 @@ pub(crate) fn to_status((code, text, entries): Failure) -> Status {
     })
 }
 
+/// The metadata of an error after it has got these details, each with the name of its type.
+#[pyfunction]
+pub(crate) fn add_details(py: Python<'_>, error: Failure, details: Vec<(String, Vec<u8>)>) -> ReceivedEntries<'_> {
+    let add = |status: Status, (name, value): (String, _)| status.with_encoded_detail(&name, value);
+    to_entries(py, details.into_iter().fold(to_status(error), add).metadata())
+}
+
+/// The details in the metadata of an error, each with the URL of its type.
+#[pyfunction]
+pub(crate) fn read_details(entries: Entries) -> Vec<(String, Vec<u8>)> {
+    let status = to_status((Code::EINTERNAL.to_wire(), String::new(), entries));
+    status.details().into_iter().map(|detail| (detail.type_url, detail.value)).collect()
+}
+
 /// The `RpcError` for a call that has failed.
 pub(crate) fn to_exception(py: Python<'_>, status: &Status) -> PyErr {
     let text = if status.message().is_empty() { status.code().description() } else { status.message() };
-    let parts = (status.code().to_wire(), text, to_entries(py, status.metadata()), status.did_not_run());
+    let entries = to_entries(py, status.metadata());
+    let parts = (status.kind() as u8, status.code().to_wire(), text, entries, status.did_not_run());
     match py.import("ucrpc._errors").and_then(|errors| crate::callback::call(&errors.getattr("from_status")?, parts)) {
         Ok(exception) => PyErr::from_value(exception),
         Err(error) => error,

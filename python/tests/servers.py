@@ -8,9 +8,30 @@ import zlib
 from collections.abc import AsyncIterator, Iterator
 
 import numpy as np
+from google.protobuf.wrappers_pb2 import UInt32Value
 from probe_rpc import Note, ProbeBase
 
 import ucrpc
+
+# In the order of gRPC's numbers, which begin with 1.
+ERRORS = [
+    ucrpc.Cancelled,
+    ucrpc.Unknown,
+    ucrpc.InvalidArgument,
+    ucrpc.DeadlineExceeded,
+    ucrpc.NotFound,
+    ucrpc.AlreadyExists,
+    ucrpc.PermissionDenied,
+    ucrpc.ResourceExhausted,
+    ucrpc.FailedPrecondition,
+    ucrpc.Aborted,
+    ucrpc.OutOfRange,
+    ucrpc.Unimplemented,
+    ucrpc.Internal,
+    ucrpc.Unavailable,
+    ucrpc.DataLoss,
+    ucrpc.Unauthenticated,
+]
 
 
 class Plain(ProbeBase):
@@ -19,6 +40,8 @@ class Plain(ProbeBase):
         return note
 
     def fail(self, note: Note, cx: ucrpc.Context) -> Note:
+        if (kind := -note.number) > 0:
+            raise ERRORS[kind - 1](note.text, details=[UInt32Value(value=kind)])
         raise ucrpc.RpcError(note.text, code=note.number, metadata={"hint": "try later"})
 
     def time_left(self, note: Note, cx: ucrpc.Context) -> Note:

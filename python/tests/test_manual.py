@@ -25,8 +25,6 @@ def test_the_program_of_the_readme_prints_what_it_says(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("program", blocks("docs/python.md", "python"), ids=lambda program: str(len(program)))
 def test_the_programs_of_the_manual_run(program: str, tmp_path: Path) -> None:
-    if "opentelemetry" in program:
-        pytest.importorskip("opentelemetry.sdk")
     if "store_rpc" in program:
         (tmp_path / "store.proto").write_text(blocks("docs/rpc.md", "protobuf")[0])
         run(sys.executable, "-m", "ucrpc.gen", "store.proto", cwd=tmp_path)

@@ -138,6 +138,12 @@ def test_grpcio_calls_all_kinds_of_methods(kind: str) -> None:
         assert [it.number for it in call("stream_stream", "Double", iter(notes))] == [0, 2]
         with pytest.raises(grpc.RpcError, match="NOT_FOUND"):
             call("unary_unary", "Fail", Note(number=errno.ENOENT))
+        for number in range(1, 17):
+            with pytest.raises(grpc.RpcError) as failed:
+                call("unary_unary", "Fail", Note(number=-number))
+            details = dict(failed.value.trailing_metadata())["grpc-status-details-bin"]
+            assert failed.value.code().value[0] == number
+            assert details.startswith(bytes([8, number])) and b"/google.protobuf.UInt32Value" in details
         with pytest.raises(grpc.RpcError, match="UNAUTHENTICATED"):
             call("unary_unary", "Echo", Note(), token="false")
         assert get(server, "/health")[0] == 200 != get(server, "/status")[0]

@@ -55,7 +55,7 @@ def test_each_exception_arrives_as_itself() -> None:
                 client.channel.bind(throw)(name)
         with pytest.raises(ucrpc.RpcError) as failed:
             client.channel.bind(throw)("")
-        assert (type(failed.value), failed.value.code) == (ucrpc.RpcError, 12345)
+        assert (type(failed.value), failed.value.code) == (ucrpc.Internal, 12345)
 
 
 @pytest.mark.parametrize("code", [0, 1011, 2003, 2004, errno.ECONNREFUSED])

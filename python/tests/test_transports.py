@@ -2,11 +2,13 @@
 
 import asyncio
 import errno
+import pickle
 from collections.abc import AsyncIterator, Iterator
 
 import numpy as np
 import pytest
 import servers
+from google.protobuf.wrappers_pb2 import UInt32Value
 from probe_rpc import AsyncProbeClient, Note, ProbeClient
 from support import IS_PORTABLE, PATIENCE, listen_address, run, rust_program, start, start_server
 
@@ -33,6 +35,16 @@ def expected_transport(address: str) -> str:
 
 def notes(*numbers: int) -> list[Note]:
     return [Note(number=number) for number in numbers]
+
+
+def test_each_kind_of_error_arrives_with_its_detail(address: str) -> None:
+    with ProbeClient(address, timeout=PATIENCE) as client:
+        for number, kind in enumerate(servers.ERRORS, 1):
+            with pytest.raises(kind, match=r"^why$") as failed:
+                client.fail(Note(text="why", number=-number))
+            error = pickle.loads(pickle.dumps(failed.value))
+            assert type(error) is kind
+            assert (error.detail(UInt32Value), error.detail(Note)) == (UInt32Value(value=number), None)
 
 
 def test_a_blocking_client(address: str) -> None:

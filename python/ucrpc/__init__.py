@@ -24,18 +24,23 @@ from ._caller import detached
 from ._channel import Channel, Stream
 from ._context import Context, Requests, context
 from ._errors import (
+    Aborted,
     AlreadyExists,
     Cancelled,
+    DataLoss,
     DeadlineExceeded,
+    FailedPrecondition,
     Internal,
     InvalidArgument,
     NotFound,
+    OutOfRange,
     PermissionDenied,
     ResourceExhausted,
     RpcError,
     Unauthenticated,
     Unavailable,
     Unimplemented,
+    Unknown,
 )
 from ._futures import future
 from ._interceptors import ClientCall
@@ -51,6 +56,7 @@ from ._stats import ChannelStats
 __version__: str = _native.VERSION
 
 __all__ = [
+    "Aborted",
     "AlreadyExists",
     "ArrayLike",
     "AsyncChannel",
@@ -63,11 +69,14 @@ __all__ = [
     "ChannelStats",
     "ClientCall",
     "Context",
+    "DataLoss",
     "DeadlineExceeded",
+    "FailedPrecondition",
     "Internal",
     "InvalidArgument",
     "Method",
     "NotFound",
+    "OutOfRange",
     "PermissionDenied",
     "Region",
     "Reply",
@@ -83,6 +92,7 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Unimplemented",
+    "Unknown",
     "context",
     "detached",
     "freeze",

@@ -1,9 +1,15 @@
 """The exceptions of calls, and their codes on the wire."""
 
-from collections.abc import Mapping
-from typing import Any, ClassVar
+import contextlib
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from . import _errno, _metadata
+from . import _errno, _metadata, _native
+
+if TYPE_CHECKING:
+    from google.protobuf.message import Message
+
+M = TypeVar("M", bound="Message")
 
 # brpc's codes. The others are Linux's errno values.
 BAD_REQUEST = 1003
@@ -12,25 +18,54 @@ INTERNAL = 2001
 
 
 class RpcError(Exception):
-    """A call has failed. A handler raises one to send its code, message and metadata to the caller."""
+    """A call has failed. There is a subclass for each of gRPC's 16 kinds of error.
 
-    _codes: ClassVar[tuple[int, ...]] = (INTERNAL,)
+    A handler raises one to send its kind, message and metadata to the caller. `details` are messages of protobuf, which
+    the caller reads with `detail`, as do clients in Rust and those of gRPC.
+    """
+
+    _kind: ClassVar[int] = 13
+    """gRPC's number."""
+    _code: ClassVar[int | None] = INTERNAL
+    """`None` if brpc has no code for the kind, which then travels in the metadata."""
 
     message: str
     """The text for humans."""
     code: int
     """The number on the wire: one of brpc's codes, or an errno value of Linux."""
-    metadata: dict[str, str]
+    metadata: dict[str, Any]
     """What the handler has sent with the error."""
     did_not_run: bool
     """True if no handler can have seen the call. After a timeout it is false, because nobody knows."""
 
-    def __init__(self, message: str = "", *, code: int | None = None, metadata: Mapping[str, str] | None = None):
+    def __init__(
+        self,
+        message: str = "",
+        *,
+        code: int | None = None,
+        metadata: _metadata.Metadata | None = None,
+        details: Iterable["Message"] = (),
+    ):
         super().__init__(message)
         self.message = str(message)
-        self.code = self._codes[0] if code is None else code
-        self.metadata = dict(metadata or {})
+        self.code = (self._code or INTERNAL) if code is None else code
+        self.metadata = _metadata.to_dict(metadata or {})
         self.did_not_run = False
+        if self._code is None:
+            self.metadata["grpc-status"] = str(self._kind)
+        if encoded := [(it.DESCRIPTOR.full_name, it.SerializeToString()) for it in details]:
+            failure = self.code, self.message, _metadata.encode(self.metadata)
+            self.metadata = _metadata.decode(_native.add_details(failure, encoded))
+
+    def detail(self, message_type: type[M]) -> M | None:
+        """Returns the first detail that is a valid message of this type. A timeout or a broken connection has none."""
+        from google.protobuf.message import DecodeError
+
+        for url, value in _native.read_details(_metadata.encode(self.metadata)):
+            if url.rpartition("/")[2] == message_type.DESCRIPTOR.full_name:
+                with contextlib.suppress(DecodeError):
+                    return message_type.FromString(value)
+        return None
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.message,), self.__dict__
@@ -39,94 +74,124 @@ class RpcError(Exception):
 class InvalidArgument(RpcError):
     """The request makes no sense, whatever state the server is in."""
 
-    _codes = (_errno.EINVAL, BAD_REQUEST)
+    _kind = 3
+    _code = _errno.EINVAL
 
 
 class NotFound(RpcError):
     """What the request names does not exist."""
 
-    _codes = (_errno.ENOENT,)
+    _kind = 5
+    _code = _errno.ENOENT
 
 
 class AlreadyExists(RpcError):
     """What the request would create exists."""
 
-    _codes = (_errno.EEXIST,)
+    _kind = 6
+    _code = _errno.EEXIST
 
 
 class PermissionDenied(RpcError):
     """The caller may not do this."""
 
-    _codes = (_errno.EPERM, _errno.EACCES)
+    _kind = 7
+    _code = _errno.EPERM
 
 
 class Unauthenticated(RpcError):
     """The server does not know who the caller is."""
 
-    _codes = (1004,)  # ERPCAUTH
+    _kind = 16
+    _code = 1004  # ERPCAUTH
 
 
 class ResourceExhausted(RpcError):
     """A limit is reached, such as `max_concurrency`."""
 
-    _codes = (2004, 1011, _errno.EMSGSIZE, _errno.EDQUOT, _errno.ENOMEM)  # ELIMIT, EOVERCROWDED
+    _kind = 8
+    _code = 2004  # ELIMIT
 
 
 class Unavailable(RpcError, ConnectionError):
     """The server cannot be reached, the connection has broken, or the handler cannot do this now."""
 
-    _codes = (
-        _errno.EAGAIN,
-        _errno.EPIPE,
-        _errno.ENODATA,
-        _errno.ENETUNREACH,
-        _errno.ECONNABORTED,
-        _errno.ECONNRESET,
-        _errno.ENOTCONN,
-        _errno.ETIMEDOUT,
-        _errno.ECONNREFUSED,
-        _errno.EHOSTDOWN,
-        _errno.EHOSTUNREACH,
-        1009,  # EFAILEDSOCKET
-        1014,  # EEOF
-        2003,  # ELOGOFF
-        2005,  # ECLOSE
-    )
+    _kind = 14
+    _code = _errno.EAGAIN
 
 
 class DeadlineExceeded(RpcError, TimeoutError):
     """The time for the call is over."""
 
-    _codes = (1008,)  # ERPCTIMEDOUT
+    _kind = 4
+    _code = 1008  # ERPCTIMEDOUT
 
 
 class Cancelled(RpcError):
     """The other side has cancelled the call, or this one has closed its channel with `cancel=True`."""
 
-    _codes = (_errno.ECANCELED,)
+    _kind = 1
+    _code = _errno.ECANCELED
 
 
 class Unimplemented(RpcError):
     """The server does not have this method or service."""
 
-    _codes = (1002, 1001)  # ENOMETHOD, ENOSERVICE
+    _kind = 12
+    _code = 1002  # ENOMETHOD
 
 
 class Internal(RpcError):
     """The handler has raised another exception than an `RpcError`, or the response is malformed."""
 
-    _codes = (INTERNAL, BAD_RESPONSE)
+    _kind = 13
+    _code = INTERNAL
 
 
-_BY_CODE = {code: kind for kind in RpcError.__subclasses__() for code in kind._codes}
+class Unknown(RpcError):
+    """Nothing more is known about the error."""
+
+    _kind = 2
+    _code = None
 
 
-def from_status(code: int, message: str, metadata: _metadata.Entries, did_not_run: bool) -> RpcError:
+class FailedPrecondition(RpcError):
+    """The server is not in the state that the request needs."""
+
+    _kind = 9
+    _code = None
+
+
+class Aborted(RpcError):
+    """The call has lost against another one, as a transaction may."""
+
+    _kind = 10
+    _code = None
+
+
+class OutOfRange(RpcError):
+    """The request goes beyond an end, such as that of a file."""
+
+    _kind = 11
+    _code = None
+
+
+class DataLoss(RpcError):
+    """Data is lost or corrupt."""
+
+    _kind = 15
+    _code = None
+
+
+_BY_KIND = {it._kind: it for it in RpcError.__subclasses__()}
+
+
+def from_status(kind: int, code: int, message: str, metadata: _metadata.Entries, did_not_run: bool) -> RpcError:
     """The native module calls this for each call that fails."""
-    if code in DeadlineExceeded._codes:
+    if kind == DeadlineExceeded._kind:
         # The Rust library names its own setting, which a Python program does not have.
         message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
-    error = _BY_CODE.get(code, RpcError)(message, code=code, metadata=_metadata.decode(metadata))
+    error = _BY_KIND[kind](message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
     return error
 

@@ -27,6 +27,7 @@ __all__ = [
     "Slots",
     "Tls",
     "Unread",
+    "add_details",
     "compile_protos",
     "copy_pieces",
     "describe",
@@ -39,6 +40,7 @@ __all__ = [
     "pack",
     "pipe",
     "prepare_for_forks",
+    "read_details",
     "relabel_tensor",
     "release_deferred",
     "resolve",
@@ -274,6 +276,8 @@ def encode(
     value: object, simplify: Callable[[Any], Any], key_text: Callable[[Any], str]
 ) -> tuple[bytes, dict[str, Any]]: ...
 def resolve(value: object, arrays: dict[str, Any], max_repeated: float) -> Any: ...
+def add_details(error: _Failure, details: list[tuple[str, bytes]]) -> _Entries: ...
+def read_details(entries: _Entries) -> list[tuple[str, bytes]]: ...
 def is_list_of(list: list[Any], kind: type) -> bool: ...
 def describe(arrays: dict[str, Any]) -> str: ...
 def pack(arrays: dict[str, Any]) -> Packed | None: ...

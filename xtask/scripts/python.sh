@@ -70,7 +70,8 @@ test)
 newest-build)
     bin=$out/newest/bin
     test -x "$bin/pip" || "${NEWEST_PYTHON:-../target/tools/python-newest/bin/python}" -m venv "$out/newest"
-    pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec protobuf pytest-xdist uvloop
+    pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec opentelemetry-sdk \
+        protobuf pytest-xdist uvloop
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     ;;
 newest)

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ucrpc::{
-    Bytes, CallContext, Channel, Code, Server, Status, Streaming,
+    Bytes, CallContext, Channel, Code, GrpcCode, Server, Status, Streaming,
     raw::{
         call::{MethodName, RawMessage},
         client::Call,
@@ -42,6 +42,9 @@ impl Probe for Handlers {
     }
 
     async fn fail(&self, _: &mut CallContext, note: Note) -> Result<Note, Status> {
+        if let Ok(kind @ 1..) = u8::try_from(-note.number) {
+            return Err(GrpcCode::from_number(kind).status(note.text).with_detail(&u32::from(kind)));
+        }
         Err(Status::new(Code::from_wire(note.number as i32), note.text).with_metadata("hint", "try later"))
     }
 
@@ -101,6 +104,10 @@ async fn check(channel: Channel) -> Result<(), Status> {
 
     let failed = client.fail(Note { text: "gone".into(), number: 2 }).await.expect_err("it fails");
     assert_eq!((&failed, failed.metadata().get("hint")), (&Status::not_found("gone"), Some("try later")));
+    for kind in 1..=16_u32 {
+        let failed = client.fail(number(-i64::from(kind))).await.expect_err("it fails");
+        assert_eq!((failed.kind() as u32, failed.detail()), (kind, Some(kind)));
+    }
     assert_eq!(client.absent(number(0)).await.expect_err("it is absent").code(), Code::ENOMETHOD);
     let left = client.time_left(number(0)).timeout(Duration::from_secs(100)).await?.number;
     assert!((50_000..=100_000).contains(&left), "{left} ms");

@@ -26,9 +26,13 @@ impl Status {
     ///
     /// Generated messages get their [`Name`] from `enable_type_names` of prost's configuration.
     pub fn with_detail<T: Name>(self, detail: &T) -> Self {
+        self.with_encoded_detail(&T::full_name(), detail.encode_to_vec())
+    }
+
+    /// Does the same with a serialized message, whose type has this name, such as `google.rpc.RetryInfo`.
+    pub fn with_encoded_detail(self, type_name: &str, value: Vec<u8>) -> Self {
         let mut details = self.details();
-        details
-            .push(Any { type_url: format!("type.googleapis.com/{}", T::full_name()), value: detail.encode_to_vec() });
+        details.push(Any { type_url: format!("type.googleapis.com/{type_name}"), value });
         // grpcio expects the same code and text here as in the error itself.
         let rich = RichStatus { code: self.kind() as i32, message: self.message().to_owned(), details };
         self.with_metadata(KEY, rich.encode_to_vec())
@@ -39,7 +43,8 @@ impl Status {
         self.details().iter().find_map(|detail| detail.to_msg().ok())
     }
 
-    fn details(&self) -> Vec<Any> {
+    /// All details, whatever their types.
+    pub fn details(&self) -> Vec<Any> {
         let rich = self.metadata().get_bytes(KEY).and_then(|bytes| RichStatus::decode(bytes.clone()).ok());
         rich.map_or_default(|rich| rich.details)
     }
