@@ -6,6 +6,7 @@
 //! 1. Each socket delivers a prefix of the frames that it was given, so counting them shows whether any is missing.
 //! 2. Whatever ends a side connection, each end sends [`Control::Stop`] with its count on the main one, and puts no more frames there.
 //!    The peer answers [`Control::Done`] when it has handled that many. If the socket ends before they have arrived, they are lost.
+//!    A proxy may tell only their sender of that end, which therefore passes it on as [`Control::Ended`].
 //!    Keepalives behind the last other frame are not counted, so a socket that ends while nothing is under way fails nothing.
 //! 3. A stream changes its socket only after a Done or a [fence](Control::Fence) has shown that its earlier frames were handled. Or
 //!    its frames have sequence numbers, and wait for their predecessors. So no frame of a stream is handled behind a gap.
@@ -69,6 +70,8 @@ pub enum Control {
     },
     /// All frames that the [`Self::Stop`] for the side connection with this number has counted have been handled.
     Done(u64),
+    /// The side connection with this number has ended at the sender, which has sent its [`Self::Stop`] and has no [`Self::Done`].
+    Ended(u64),
     /// Shows proxies that its connection is in use.
     Alive,
     /// The sender understands sequence numbers, and wants `count` flows. A server also says whether it is ordered.
@@ -124,7 +127,9 @@ pub enum Read<T> {
     Handle(T),
     /// It reads the socket, and calls [`SideSet::on_frame`] or [`SideSet::on_end`].
     Socket,
-    /// It takes no frames yet, but calls [`SideSet::on_end`] if the socket ends.
+    /// It takes a frame that has arrived already. Otherwise it calls [`SideSet::on_end`], because the socket has ended at the peer.
+    Arrived,
+    /// It takes no frames, but calls [`SideSet::on_end`] if the socket ends.
     AwaitEnd,
     /// It waits for a message, or for the frames of other side connections.
     Wait,
@@ -197,6 +202,9 @@ pub struct Side<S> {
     pub socket: S,
     number: u64,
     has_joined: bool,
+    /// Whether this end has seen the end of the socket, and whether the peer has.
+    has_ended: bool,
+    has_ended_at_peer: bool,
     outbound: Outbound,
     inbound: Inbound,
     sent: u64,
@@ -214,8 +222,21 @@ impl<S> Side<S> {
     fn new(socket: S, number: u64, outbound: Outbound) -> Self {
         let has_joined = outbound == Outbound::Open;
         let inbound = if has_joined { Inbound::Open } else { Inbound::Joining };
-        let (sent, needed, received, skipped, last_end, suspicion) = Default::default();
-        Self { socket, number, has_joined, outbound, inbound, sent, needed, received, skipped, last_end, suspicion }
+        Self {
+            socket,
+            number,
+            has_joined,
+            has_ended: false,
+            has_ended_at_peer: false,
+            outbound,
+            inbound,
+            sent: 0,
+            needed: 0,
+            received: 0,
+            skipped: 0,
+            last_end: 0,
+            suspicion: None,
+        }
     }
 
     pub fn number(&self) -> u64 {
@@ -401,6 +422,7 @@ impl<S, T> SideSet<S, T> {
                     side.outbound = Outbound::Done;
                 }
             }
+            Control::Ended(number) => find(number).into_iter().for_each(|side| side.has_ended_at_peer = true),
             Control::Fence(number) => self.send_newest(Control::Passed(number)),
             Control::Passed(number) => self.passed = self.passed.max(number),
             Control::Flows { .. } => self.can_spread = true,
@@ -592,16 +614,18 @@ impl<S, T> SideSet<S, T> {
         if let Some(frame) = self.early.take(side.number) {
             return Read::Handle(frame);
         }
+        let idle = if side.may_have_frames() && !side.has_ended { Read::AwaitEnd } else { Read::Wait };
         match side.inbound {
             Inbound::Joining => Read::AwaitEnd,
             Inbound::Draining { expected } if side.has_got(expected) => {
                 if !has_early {
                     side.confirm(&mut self.unsent);
                 }
-                Read::Wait
+                idle
             }
+            Inbound::Draining { .. } if side.has_ended_at_peer => Read::Arrived,
             Inbound::Open | Inbound::Draining { .. } => Read::Socket,
-            Inbound::Broken | Inbound::Done => Read::Wait,
+            Inbound::Broken | Inbound::Done => idle,
         }
     }
 
@@ -640,6 +664,9 @@ impl<S, T> SideSet<S, T> {
     pub fn on_end(&mut self, at: usize) -> Result<(), Lost> {
         let side = &mut self.sides[at];
         side.stop(&mut self.unsent);
+        if !replace(&mut side.has_ended, true) && side.may_have_frames() {
+            self.unsent.push_back(Control::Ended(side.number));
+        }
         match side.inbound {
             Inbound::Draining { expected } if !side.has_got(expected) => return Err(Lost),
             Inbound::Open => side.inbound = Inbound::Broken,

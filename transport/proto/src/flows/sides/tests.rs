@@ -1,7 +1,7 @@
 //! Both ends of a connection, in every order of events that a short exchange allows.
 //!
-//! A socket may be cut at any point, and then lose any tail of the frames under way. Each end may notice that at any later point. Either
-//! end may stop a side connection at any point, and its control messages may wait for the main connection for any time.
+//! A socket may be cut at any point, and then lose any tail of the frames under way. Each end may notice that at any later point, and one
+//! of them never. Either end may stop a side connection at any point, and its control messages may wait for the main connection for any time.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -97,11 +97,12 @@ impl End {
         let Some(at) = self.find(socket) else { return Ok(()) };
         let frame = match (self.set.read(at), self.on_side[socket].front()) {
             (Read::Handle(frame), _) => Some(frame),
-            (Read::Socket, Some(&(frame, start))) => {
+            (Read::Socket | Read::Arrived, Some(&(frame, start))) => {
                 self.on_side[socket].pop_front();
                 let has_extra = self.set.sides().len() > 1 || !self.set.early().is_empty();
                 self.set.on_frame(at, frame, start.map(|start| SeqRange::new(start, LEN)), has_extra)?
             }
+            (Read::Arrived, None) => return self.set.on_end(at),
             (Read::Socket | Read::AwaitEnd, _) if self.has_ended[socket] => return self.set.on_end(at),
             _ => None,
         };
@@ -263,7 +264,12 @@ impl Pair {
                     continue;
                 }
                 let digest = next.digest();
-                has_work |= digest != before && !matches!(event, Stop(_) | Cut(_) | LoseLast(_));
+                let may_not_happen = match event {
+                    Stop(_) | Cut(_) | LoseLast(_) => true,
+                    Notice(socket) => pair.ends[1 - at].has_ended[socket],
+                    _ => false,
+                };
+                has_work |= digest != before && !may_not_happen;
                 open.extend(seen.insert(digest).then_some(next));
             }
 
