@@ -16,7 +16,7 @@ from . import _json, _native, _unset, _values
 from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in
 from ._decorators import is_generator, signature_of
 from ._dtypes import Array
-from ._errors import Internal, InvalidArgument, RpcError, bad_response
+from ._errors import Internal, InvalidArgument, RpcError
 from ._layout import Malformed
 from ._logging import log
 from ._unset import FIRST_OF_SUFFIX, NOTHING, Unset
@@ -70,9 +70,13 @@ class Signature:
 
     def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         """The JSON, and the arrays that it refers to."""
-        return _native.encode(arguments, _json.simplify, _json.key_text)
+        try:
+            return _native.encode(arguments, _json.simplify, _json.key_text)
+        except Malformed as change:
+            raise _refusal(change) from None
 
     def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
+        """Raises `Malformed` if the result would arrive as another value."""
         return _native.encode(result, _json.simplify, _json.key_text)
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
@@ -163,28 +167,33 @@ class TypedSignature(Signature):
         for name, it in self._parameters.items():
             if it.default is not it.empty:
                 with contextlib.suppress(TypeError, Malformed):
-                    message, arrays = _values.encode(it.default)
+                    try:
+                        message, arrays = _values.encode(it.default)
+                    except Malformed:
+                        # A call that relies on this value is refused, and must not get the server's default instead.
+                        defaults[name] = it.default
+                        continue
                     plain = _json.decode(message, arrays)
                     self._slots[name].converter.convert(plain, _unset.find(message, plain))
                     defaults[name] = it.default
         return defaults
 
     def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
-        encoded = _native.encode(arguments, simplify, key_text)
-        if FIRST_OF_SUFFIX in encoded[0]:
-            encoded = _unset.mark(*encoded)
-        if self._watches_arguments:
-            self._audit_arguments(arguments, encoded[0])
+        try:
+            encoded = _native.encode(arguments, simplify, key_text)
+            if FIRST_OF_SUFFIX in encoded[0]:
+                encoded = _unset.mark(*encoded)
+            if self._watches_arguments:
+                self._audit_arguments(arguments, encoded[0])
+        except Malformed as change:
+            raise _refusal(change) from None
         return encoded
 
     def _audit_arguments(self, arguments: dict[str, Any], message: bytes) -> None:
-        try:
-            for name, value in arguments.items():
-                slot = self._slots.get(name if self._others is None or name in self._named else self._others)
-                if slot is not None and slot.watches_sending:
-                    slot.audit.sending(value, message)
-        except Malformed as change:
-            raise _refusal(change) from None
+        for name, value in arguments.items():
+            slot = self._slots.get(name if self._others is None or name in self._named else self._others)
+            if slot is not None and slot.watches_sending:
+                slot.audit.sending(value, message)
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
@@ -192,10 +201,7 @@ class TypedSignature(Signature):
         if FIRST_OF_SUFFIX in encoded[0]:
             encoded = _unset.mark(*encoded)
         if self._result.watches_sending:
-            try:
-                self._result.audit.sending(result, encoded[0])
-            except Malformed as change:
-                raise bad_response(str(change)) from None
+            self._result.audit.sending(result, encoded[0])
         return encoded
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:

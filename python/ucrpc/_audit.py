@@ -1,9 +1,10 @@
 """Watches that a typed value arrives as it was sent.
 
-The sender refuses a value that would change. The receiver refuses one that violates a constraint of pydantic, and an
-argument with a field that its class does not have.
+The sender refuses a value that would change. The receiver refuses one that violates a constraint of pydantic or that
+its conversion has changed, and an argument with a field that its class does not have.
 """
 
+import collections
 import contextlib
 import dataclasses
 import datetime
@@ -11,6 +12,7 @@ import functools
 import importlib
 import itertools
 import re
+import sys
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from typing import Any
@@ -22,6 +24,7 @@ from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
 from ._shapes import COLLECTIONS, Search, Shape, is_model, shape_of
+from ._values import are_equal, have_one_form
 
 # What JSON makes of keys that are numbers, dates, UUIDs or constants. The values of other messages are not searched.
 _OTHER_KEY = re.compile(rb'"(?:(?:[-0-9]|[0-9a-f]{8}-)[^"]*+|true|false|null|Infinity)":')
@@ -36,6 +39,9 @@ _STAYS = b" "
 ENDS_OF_FLAGS = (_CHANGES, _STAYS)
 _TIMES = (datetime.datetime, datetime.time)
 _SCALARS = frozenset([str, bytes, int, float, bool, type(None)])
+# A float holds every integer below this magnitude.
+_EXACT = float(2**53)
+_ROUNDED = "a float cannot hold one of its integers: annotate int, or send float(number)"
 
 
 class Audit:
@@ -53,9 +59,11 @@ class Audit:
         self._text_keys = Search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str))) or None
         self._lossy = Search(root, lambda it: _has_times(it) or _is_record(it)) or None
         self._closed = Search(root, lambda it: is_argument and _drops_unknown(it)) or None
+        self._floats = Search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar)) or None
+        self._parsed_keys = Search(root, lambda it: it.keys and it.keys.kind not in (Any, str)) or None
 
         self.watches_sending = bool(self._models or self._text_keys or self._lossy)
-        self.watches_receiving = bool(self._constrained or self._closed)
+        self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
     def sending(self, value: Any, message: bytes) -> None:
         """Raises `Malformed` if the value would arrive as another. `message` has its JSON."""
@@ -88,7 +96,7 @@ class Audit:
             raise Malformed(f"{self._what} would not arrive as it is: {change}")
 
     def received(self, plain: Any, value: Any) -> None:
-        """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint or lacks a field of it."""
+        """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint or lacks a part of it."""
         for shape, member in self._constrained.find(value) if self._constrained else ():
             try:
                 self._checks[shape](member)
@@ -101,6 +109,15 @@ class Audit:
         for shape, values in self._closed.columns(plain) if self._closed else ():
             if unknown := _unknown_field(shape, itertools.chain.from_iterable(it for it in values if type(it) is dict)):
                 raise Malformed(unknown)
+
+        if value is plain:
+            return
+        for shape, dictionary in self._parsed_keys.find(plain) if self._parsed_keys else ():
+            if shape.keys and type(dictionary) is dict:
+                _check_keys(dictionary, shape.keys.hint)
+        for _, values in self._floats.columns(value) if self._floats else ():
+            if huge := {it for it in values if isinstance(it, float) and not -_EXACT < it < _EXACT}:
+                _check_integers(plain, value, huge)
 
     def _add_check(self, shape: Shape) -> bool:
         """msgspec makes these values, and knows nothing of pydantic's constraints."""
@@ -115,6 +132,30 @@ class Audit:
                 )
                 self._checks[shape] = lambda value: adapter.validate_python((value,))
         return shape in self._checks
+
+
+def _check_keys(plain: dict[str, Any], hint: Any) -> None:
+    """Different texts, such as "1" and "1.0", can stand for one key."""
+    try:
+        keys = msgspec.convert(dict.fromkeys(plain), dict[hint, None], str_keys=True)
+    except (ValueError, TypeError):
+        # Only a model's own validator reads these keys.
+        return
+    if len(keys) < len(plain):
+        raise Malformed("two keys of a dictionary would become one: send keys of the annotated type")
+    for text, key in zip(plain, keys, strict=True):
+        if type(key) is float and abs(key) >= _EXACT and text.removeprefix("-").isdecimal() and text != f"{key:.0f}":
+            raise Malformed(_ROUNDED)
+
+
+def _check_integers(plain: Any, value: Any, floats: Set[float]) -> None:
+    """Raises `Malformed` if an integer of `plain` is missing in `value`, which has the nearest float in `floats`."""
+    sent, kept = (
+        collections.Counter(it for it in _everything_in([whole], skips_scalars=False) if type(it) is int)
+        for whole in (plain, value)
+    )
+    if any(abs(it) > sys.float_info.max or (float(it) != it and float(it) in floats) for it in sent - kept):
+        raise Malformed(_ROUNDED)
 
 
 def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
@@ -163,8 +204,8 @@ def flags_in(message: bytes) -> dict[str, tuple[bool, bool]]:
     }
 
 
-def _everything_in(values: Iterable[Any], enters_models: bool = True) -> Iterator[Any]:
-    """These values and all inside them, whatever their annotations are. It may skip strings and numbers."""
+def _everything_in(values: Iterable[Any], enters_models: bool = True, skips_scalars: bool = True) -> Iterator[Any]:
+    """These values and all inside them, whatever their annotations are. `skips_scalars` lets it omit most scalars."""
     pending = list(values)
     while pending:
         yield (value := pending.pop())
@@ -179,7 +220,7 @@ def _everything_in(values: Iterable[Any], enters_models: bool = True) -> Iterato
             members = [getattr(value, it.name, None) for it in dataclasses.fields(value)]
         elif enters_models and is_model(type(value)):
             members = [*vars(value).values(), value.model_extra]
-        if not _SCALARS.issuperset(map(type, members)):
+        if not (skips_scalars and _SCALARS.issuperset(map(type, members))):
             pending += members
 
 
@@ -257,7 +298,7 @@ def _check_dataclass(kind: Any, value: Any) -> None:
         # For a field that was not sent, msgspec has taken the description from `Field` for the default.
         if isinstance(member, type(field)):
             missing.append(name)
-        elif field.init is not False and not _are_equal(member, field.default):
+        elif field.init is not False and not are_equal(member, field.default):
             given[name] = member
 
     valid = kind.__pydantic_validator__.validate_python(given, strict=False, by_alias=False, by_name=True)
@@ -283,7 +324,7 @@ def _lost_exclusions(models: Iterable[Any]) -> str | None:
         for name in kind.model_fields.keys() & model.model_fields_set if _may_exclude(kind) else ():
             field = kind.model_fields[name]
             value = vars(model).get(name)
-            if (field.exclude or (field.exclude_if and field.exclude_if(value))) and not _are_equal(
+            if (field.exclude or (field.exclude_if and field.exclude_if(value))) and not are_equal(
                 value, field.default
             ):
                 return f"the excluded field {name!r} of {kind.__name__} does not travel: leave it unset"
@@ -345,7 +386,7 @@ def _change_in(model: Any, kind: Any) -> str | None:
 
 def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
     """Never has the values, which may be secrets. Their types matter only where the annotation allows several."""
-    if shape.kind is Any or _are_equal(sent, got):
+    if shape.kind is Any or are_equal(sent, got):
         return None
 
     ours = list(shape.members(sent))
@@ -357,12 +398,12 @@ def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
 
     if is_model(shape.kind) and isinstance(sent, shape.kind):
         for name, extra in (sent.model_extra or {}).items():
-            if name in shape.fields and not _are_equal(extra, vars(sent).get(name)):
+            if name in shape.fields and not are_equal(extra, vars(sent).get(name)):
                 return f"an extra field of that name would replace {path}.{name}: set the field by its alias"
 
     changed = f"a validator or a serializer changes {path}: validating a valid value again must keep it"
     if not (ours and theirs) or isinstance(sent, Set):
-        return None if (is_record and not shape.fields) or _have_one_form(sent, got) else changed
+        return None if (is_record and not shape.fields) or have_one_form(sent, got) else changed
     if shape.fields:
         by_name = {name: it for name, _, it in theirs}
         theirs = [(name, part, by_name.get(name)) for name, part, _ in ours]
@@ -380,29 +421,3 @@ def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
 
 def _class_of(shape: Shape) -> Any:
     return _class_of(shape.options[0]) if shape.kind is typing.Annotated else shape.kind
-
-
-def _are_equal(sent: Any, got: Any) -> bool:
-    try:
-        return sent is got or (sent == got) is True
-    except (ValueError, TypeError, RuntimeError, ArithmeticError):
-        # Arrays inside have no truth value.
-        return False
-
-
-def _have_one_form(sent: Any, got: Any) -> bool:
-    """This holds for NaN and for arrays, and for a default such as a string in a field of paths."""
-    try:
-        forms = [_values.encode(it) for it in (sent, got)]
-    except (TypeError, ValueError):
-        # Only the model's own serializers know this class, and it may not compare by value.
-        return type(sent) is type(got) and not any("__eq__" in vars(it) for it in type(sent).__mro__[:-1])
-    ours, theirs = (
-        (message, [(it.dtype, it.shape, _content(it)) for it in arrays.values()]) for message, arrays in forms
-    )
-    return ours == theirs
-
-
-def _content(array: Array) -> bytes | None:
-    """Tensors on a device are compared only by their forms, because reading one would block."""
-    return array.tobytes() if hasattr(array, "tobytes") else None

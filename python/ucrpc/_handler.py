@@ -6,17 +6,20 @@ import dataclasses
 import inspect
 from collections.abc import AsyncIterable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, TypeVar
 
 from . import _arrays, _device, _metadata, _native, _staging
 from ._context import Context, Requests, current
 from ._damage import Damage
 from ._destination import Destination
-from ._errors import INTERNAL, Cancelled, RpcError
+from ._errors import INTERNAL, Cancelled, RpcError, bad_response
+from ._layout import Malformed
 from ._logging import log
 from ._pieces import SUFFIX
 from ._runners import Runner
 from ._served_pieces import Offer, Pieces
+
+T = TypeVar("T")
 
 # A meta has 64 KiB, and a character up to four bytes.
 _MAX_ERROR_TEXT = 4096
@@ -64,7 +67,7 @@ class Handler:
                     self.damage.check()
                 response = self.function(request.message, cx)
                 if self.encode is not None:
-                    response = self.encode(response, cx)
+                    response = self._prepare(self.encode, response, cx)
             else:
                 response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
                 if self.pieces is not None:
@@ -73,7 +76,7 @@ class Handler:
             if cx._sender is None:
                 if _device.in_use:
                     await self._to_host(cx, runner)
-                cx._reply(response, runner.host)
+                self._prepare(cx._reply, response, runner.host)
             else:
                 cx._sender.finish()
         except BaseException as error:
@@ -101,7 +104,7 @@ class Handler:
             # An interceptor may hold a lock that protects these arrays.
             if _device.in_use and self.pieces is None:
                 await self._to_host(cx, runner)
-            cx._copy_result()
+            self._prepare(cx._copy_result)
             has_succeeded = True
         if not has_succeeded:
             raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
@@ -133,8 +136,9 @@ class Handler:
 
         if self.server_streaming:
             return await self._stream(result, cx, runner)
-        response = result if self.encode is None else self.encode(result, cx)
+        response = result if self.encode is None else self._prepare(self.encode, result, cx)
         if self.pieces is not None:
+            self._prepare(_arrays.to_arrays, cx._result or {})
             await self.pieces.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
         return response
 
@@ -148,11 +152,11 @@ class Handler:
             async for item in iterator:
                 if self.damage is not None and self.destination is None:
                     self.damage.check()
-                message = item if self.encode is None else self.encode(item, cx)
+                message = item if self.encode is None else self._prepare(self.encode, item, cx)
                 if _device.in_use and type(message) is list and _device.among(message):
                     message = await self._item_to_host(message, cx, runner)
 
-                sending = sender.send(message)
+                sending = self._prepare(sender.send, message)
                 # That has made a copy, and the generator may want to resize or close this memory.
                 del message
                 if not await runner.wait(sending):
@@ -172,6 +176,20 @@ class Handler:
             # Other tasks run meanwhile, and may change the item.
             parts = [it if type(it) is bytes else _arrays.snapshot(it) for it in parts]
         return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
+
+    def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
+        """Runs a step that prepares a result for the wire. Its exceptions are not the handler's."""
+        try:
+            return step(*arguments)
+        except RpcError:
+            raise
+        except Malformed as change:
+            raise bad_response(f"the result cannot be sent: {change}") from None
+        except Exception as error:
+            # The text may come from the program's serializers, and so may have secrets.
+            log.error("the result of %s cannot be sent", self.path, exc_info=error)
+            name = type(error).__name__
+            raise bad_response(f"the result cannot be sent: the server's log has the {name} of its encoding") from None
 
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
         """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""

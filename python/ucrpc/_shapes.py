@@ -171,7 +171,9 @@ def _fields_of(kind: Any) -> dict[str, Any]:
         hints = typing.get_type_hints(kind, include_extras=True) if names else {}
     except (NameError, TypeError):
         return {}
-    return {name: hints.get(name, Any) for name in names}
+    # The form of a struct in JSON may have other keys than its attributes.
+    renamed = zip(getattr(kind, "__struct_encode_fields__", ()), names, strict=False)
+    return {key: hints.get(name, Any) for key, name in (*zip(names, names, strict=True), *renamed)}
 
 
 class Search:

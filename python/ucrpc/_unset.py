@@ -7,7 +7,7 @@ white space to every other reader of JSON.
 import collections
 import dataclasses
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TypeAlias
 
 from . import _json
@@ -31,8 +31,8 @@ _SEQUENCES = (list, tuple, collections.deque)
 _CONTAINERS = frozenset([dict, *_SEQUENCES])
 
 
-def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:
-    """Each model in `value`, with the dictionary that has its place in `plain`."""
+def _models_in(value: Any, plain: Any, check: Callable[[Any], object] = id) -> Iterator[tuple[Any, dict[str, Any]]]:
+    """Each model in `value`, with the dictionary that has its place in `plain`. `check` gets each dataclass."""
     pending = [(value, plain)]
     while pending:
         value, plain = pending.pop()
@@ -43,6 +43,7 @@ def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:
             pending += [(fields.get(name), it) for name, it in plain.items() if type(it) in _CONTAINERS]
             yield value, plain
         elif isinstance(plain, dict) and dataclasses.is_dataclass(value):
+            check(value)
             pending += [(getattr(value, it.name, None), plain.get(it.name)) for it in dataclasses.fields(value)]
         elif isinstance(plain, dict) and isinstance(value, Mapping):
             pending.append((list(value.values()), list(plain.values())))
@@ -54,9 +55,9 @@ def _has_containers(items: Any) -> bool:
     return not _CONTAINERS.isdisjoint(map(type, items))
 
 
-def note(model: Any, dumped: Any) -> None:
+def note(model: Any, dumped: Any, check: Callable[[Any], object]) -> None:
     """Renames the keys of unset fields in a model's dump. `mark` must follow when that is encoded."""
-    for inner, fields in _models_in(model, dumped):
+    for inner, fields in _models_in(model, dumped, check):
         if unset := vars(inner).keys() - inner.model_fields_set:
             renamed = {name + _SUFFIX if name in unset else name: it for name, it in fields.items()}
             fields.clear()

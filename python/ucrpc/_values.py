@@ -5,14 +5,17 @@ annotations choose the classes. Neither torch nor pydantic is imported unless th
 """
 
 import array
+import dataclasses
+import enum
 import functools
 import inspect
 import mmap
+import operator
 import pathlib
 import sys
 import types
 import typing
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from typing import Any
 
 import msgspec
@@ -24,6 +27,7 @@ from ._device import OnDevice
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
+from ._records import Reader
 from ._shapes import is_model
 from ._unset import NOTHING, Unset
 
@@ -69,15 +73,46 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
 
 
 def simplify(value: Any) -> Any:
-    """For `_native.encode`: the value in JSON's types, with `bytes` and arrays."""
-    if isinstance(value, np.ndarray | memoryview) or is_tensor(type(value)):
-        return _arrays.to_array(value)
-    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+    """For `_native.encode`: the value as one of JSON's types, `bytes` or an array. Its members stay as they are."""
+    kind: Any = type(value)
+    simplifier: Callable[[Any], Any] = _simplifier(kind)
+    return simplifier(value)
 
 
 def key_text(key: Any) -> str:
     """For `_native.encode`."""
-    return _json.key_text(next(iter(simplify({key: None}))))
+    return _json.key_text(next(iter(_to_builtins({key: None}))))
+
+
+@functools.lru_cache(maxsize=1024)
+def _simplifier(kind: Any) -> Callable[[Any], Any]:
+    """msgspec gets no containers, because it would silently merge keys and drop attributes inside them."""
+    if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
+        return _arrays.to_array
+    if issubclass(kind, enum.Enum):
+        return operator.attrgetter("value")
+    if issubclass(kind, msgspec.Struct):
+        return Reader(kind, _are_alike).struct
+    if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
+        return Reader(kind, _are_alike).fields
+    if is_model(kind):
+        return _dump
+    if hasattr(kind, "__attrs_attrs__"):
+        return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
+    if issubclass(kind, Mapping):
+        return dict
+    is_buffer = issubclass(kind, str | bytes | bytearray | array.array) or hasattr(kind, "__dlpack__")
+    return list if issubclass(kind, Sequence | Set) and not is_buffer else _to_builtins
+
+
+def _to_builtins(value: Any) -> Any:
+    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+
+
+def _dump(model: Any) -> Any:
+    dumped = model.model_dump(by_alias=False, round_trip=True)
+    _unset.note(model, dumped, simplify)
+    return dumped
 
 
 def _simplify(value: Any) -> Any:
@@ -85,23 +120,64 @@ def _simplify(value: Any) -> Any:
         return value.item()
     if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
         return _arrays.to_array(value)
-    if is_model(type(value)):
-        dumped = value.model_dump(by_alias=False, round_trip=True)
-        _unset.note(value, dumped)
-        return dumped
     if isinstance(value, pathlib.PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
 
     for scalar in _SCALARS:
         if isinstance(value, scalar):
             return scalar(value)
-    if isinstance(value, Mapping):
-        return dict(value)
-    if isinstance(value, Sequence | Set):
-        return list(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
     raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
+
+
+def _are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
+    """Compares the state of objects that need not have an `__eq__`. Those that hide it, such as locks, are alike."""
+    if are_equal(sent, got):
+        return True
+    if type(sent) is not type(got) or depth == 0:
+        return False
+    if isinstance(sent, list | tuple | dict):
+        ours, theirs = (it.items() if isinstance(it, dict) else it for it in (sent, got))
+        return len(sent) == len(got) and all(_are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
+    if _defines_equality(type(sent)):
+        return have_one_form(sent, got)
+
+    try:
+        states = [it.__reduce_ex__(4)[1:3] for it in (sent, got)]
+    except TypeError:
+        return True
+    return _are_alike(states[0], states[1], depth - 1)
+
+
+def are_equal(sent: Any, got: Any) -> bool:
+    try:
+        return sent is got or (sent == got) is True
+    except (ValueError, TypeError, RuntimeError, ArithmeticError):
+        # Arrays inside have no truth value.
+        return False
+
+
+def have_one_form(sent: Any, got: Any) -> bool:
+    """This holds for NaN and for arrays, and for a default such as a string in a field of paths."""
+    try:
+        forms = [encode(it) for it in (sent, got)]
+    except (TypeError, ValueError):
+        # Only the model's own serializers know this class, and it may not compare by value.
+        return type(sent) is type(got) and not _defines_equality(type(sent))
+    ours, theirs = (
+        (message, [(it.dtype, it.shape, _content(it)) for it in arrays.values()]) for message, arrays in forms
+    )
+    return ours == theirs
+
+
+def _defines_equality(kind: type) -> bool:
+    return any("__eq__" in vars(it) for it in kind.__mro__[:-1])
+
+
+def _content(array: Array) -> bytes | None:
+    """Tensors on a device are compared only by their forms, because reading one would block."""
+    return array.tobytes() if hasattr(array, "tobytes") else None
 
 
 class Converter:
@@ -194,7 +270,10 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
         return kind(plain)
     if kind in _NUMBERS:
         with np.errstate(over="raise"):
-            return kind(_convert(plain, _NUMBERS[kind]))
+            number = kind(_convert(plain, _NUMBERS[kind]))
+        if number.item() != plain and not np.isnan(number):
+            raise ValueError(f"a {kind.__name__} cannot hold this number: send np.{kind.__name__}(number)")
+        return number
     if not isinstance(plain, np.ndarray):
         return plain
 

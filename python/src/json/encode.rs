@@ -13,8 +13,8 @@ use pyo3::{
     prelude::*,
     sync::PyOnceLock,
     types::{
-        PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple,
-        iter::{BoundDictIterator, BoundListIterator, BoundTupleIterator},
+        PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PySet, PyString, PyTuple,
+        iter::{BoundListIterator, BoundTupleIterator},
     },
 };
 
@@ -58,6 +58,11 @@ pub(crate) fn write_integer(text: &mut Vec<u8>, number: &Bound<'_, PyAny>) -> Py
     Ok(())
 }
 
+/// The exception for a value that would arrive as another.
+fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {
+    Ok(PyErr::from_type(py.import("ucrpc._layout")?.getattr("Malformed")?.cast_into()?, reason.to_owned()))
+}
+
 /// Ends a list or an object, each of whose members is followed by a comma.
 pub(crate) fn close(text: &mut Vec<u8>, bracket: u8) {
     text.pop_if(|last| *last == b',');
@@ -89,7 +94,8 @@ fn write_scalar(text: &mut Vec<u8>, value: &Bound<'_, PyAny>) -> PyResult<bool> 
 
 /// What is left of a container.
 enum Rest<'py> {
-    Dict(BoundDictIterator<'py>),
+    /// The number of entries in `Encoder::members` that belong to outer dictionaries.
+    Dict(usize),
     List(Skip<BoundListIterator<'py>>),
     Tuple(BoundTupleIterator<'py>),
 }
@@ -97,6 +103,8 @@ enum Rest<'py> {
 struct Encoder<'py> {
     /// The containers that are being written, each with the program's object that it stands for. Recursion would limit their depth.
     open: Vec<(Rest<'py>, Bound<'py, PyAny>)>,
+    /// The unwritten members of all open dictionaries, with the next one last. Other threads may change a dictionary meanwhile.
+    members: Vec<(Bound<'py, PyAny>, Bound<'py, PyAny>)>,
     check_at: usize,
     text: Vec<u8>,
     arrays: Bound<'py, PyDict>,
@@ -114,7 +122,8 @@ impl<'py> Encoder<'py> {
 
         while let Some((rest, _)) = self.open.last_mut() {
             let (next, bracket) = match rest {
-                Rest::Dict(members) => (members.next().map(|(key, member)| (Some(key), member)), b'}'),
+                Rest::Dict(outer) if self.members.len() == *outer => (None, b'}'),
+                Rest::Dict(_) => (self.members.pop().map(|(key, member)| (Some(key), member)), b'}'),
                 Rest::List(items) => (items.next().map(|item| (None, item)), b']'),
                 Rest::Tuple(items) => (items.next().map(|item| (None, item)), b']'),
             };
@@ -128,7 +137,7 @@ impl<'py> Encoder<'py> {
                 self.text.push(b',');
             }
             if let Some(key) = key {
-                self.write_key(key)?;
+                self.write_key(key.cast()?)?;
             }
             self.begin(&member, &member, 0)?;
         }
@@ -143,13 +152,10 @@ impl<'py> Encoder<'py> {
 
         let py = value.py();
         if let Ok(members) = value.cast_exact::<PyDict>() {
-            // Other threads may change it while `simplify` runs.
-            let members = members.copy()?;
-            if self.text.is_empty() {
-                self.top = Some(members.clone());
-            }
+            let outer = self.members.len();
+            self.take_members(members)?;
             self.text.push(b'{');
-            self.enter(Rest::Dict(members.iter()), origin)
+            self.enter(Rest::Dict(outer), origin)
         } else if let Ok(list) = value.cast_exact::<PyList>() {
             self.text.push(b'[');
             let written = lists::write_integers(&mut self.text, list);
@@ -184,17 +190,39 @@ impl<'py> Encoder<'py> {
         Ok(())
     }
 
-    fn write_key(&mut self, key: Bound<'py, PyAny>) -> PyResult<()> {
-        let key = if key.is_exact_instance_of::<PyString>() || key.is_exact_instance_of::<PyInt>() {
-            key.str()?
-        } else {
-            callback::call(&self.key_text, (key,))?.cast_into::<PyString>()?
-        };
+    /// Adds the members of a dictionary to `members`, with strings as their keys.
+    fn take_members(&mut self, dict: &Bound<'py, PyDict>) -> PyResult<()> {
+        if self.text.is_empty() {
+            self.top = Some(dict.copy()?);
+        }
+        let outer = self.members.len();
+        self.members.extend(dict);
+        let members = &mut self.members[outer..];
+        members.reverse();
+        if members.iter().all(|(key, _)| key.is_exact_instance_of::<PyString>()) {
+            return Ok(());
+        }
 
+        let texts = PySet::empty(dict.py())?;
+        for (key, _) in members.iter_mut() {
+            if key.is_exact_instance_of::<PyInt>() {
+                *key = key.str()?.into_any();
+            } else if !key.is_exact_instance_of::<PyString>() {
+                *key = callback::call(&self.key_text, (&*key,))?;
+            }
+            texts.add(&*key)?;
+        }
+        if texts.len() < members.len() {
+            return Err(refusal(dict.py(), "two keys of a dictionary would become one: send keys of one type")?);
+        }
+        Ok(())
+    }
+
+    fn write_key(&mut self, key: &Bound<'py, PyString>) -> PyResult<()> {
         if self.text.ends_with(b"{") && matches!(key.to_str(), Ok(ARRAY | BYTES)) {
             return Err(invalid(format!("the keys {ARRAY} and {BYTES} are reserved")));
         }
-        write_string(&mut self.text, &key)?;
+        write_string(&mut self.text, key)?;
         self.text.push(b':');
         Ok(())
     }
@@ -248,6 +276,7 @@ pub(crate) fn encode<'py>(
     let text = Vec::with_capacity(256);
     let mut encoder = Encoder {
         open: Vec::new(),
+        members: Vec::new(),
         check_at: FIRST_CHECK,
         text,
         arrays: PyDict::new(py),

@@ -1,0 +1,199 @@
+"""A typed call succeeds only with the values that were sent, and honest programs come close to each rule."""
+
+import collections
+import contextlib
+import dataclasses
+import functools
+import random
+import threading
+import uuid
+from collections.abc import Iterator
+from typing import Any, Generic, TypeVar
+
+import msgspec
+import numpy as np
+import pydantic
+import pytest
+from support import PATIENCE
+from test_pydantic import Remote
+from test_typed import Level
+
+import ucrpc
+
+T = TypeVar("T")
+ODD = 2**53 + 1
+ID = uuid.UUID(int=0xABC)
+
+
+@dataclasses.dataclass
+class Box(Generic[T]):
+    content: T
+
+
+class Renamed(msgspec.Struct, rename="camel", dict=True):
+    top_p: float = 1.0
+    logit_bias: dict[float, str] = {}
+
+
+class Scores(pydantic.BaseModel):
+    best: float = 0.0
+    names: dict[int, str] = {}
+
+
+@dataclasses.dataclass
+class Event:
+    nanoseconds: int
+    rounded: float
+
+
+@dataclasses.dataclass
+class Prompt:
+    words: list[str]
+
+    def __post_init__(self) -> None:
+        self.words.sort()
+        self.lengths = np.array([len(it) for it in self.words])
+        self.uses = 0
+        self.dice = [random.Random(1)]
+        self._lock = threading.Lock()
+
+    @functools.cached_property
+    def text(self) -> str:
+        return " ".join(self.words)
+
+
+class Tagged:
+    __slots__ = ("tag",)
+
+
+@dataclasses.dataclass(slots=True)
+class Slotted(Tagged):
+    number: int
+
+
+class Request(pydantic.BaseModel):
+    events: list[Event]
+
+
+def with_attributes(value: T, **attributes: Any) -> T:
+    for name, it in attributes.items():
+        setattr(value, name, it)
+    return value
+
+
+MERGED = "two keys of a dictionary would become one"
+ROUNDED = "cannot hold"
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "text"),
+    [
+        (dict[int, str], {1: "a", "1": "b"}, MERGED),
+        (dict[int, str], collections.UserDict({1: "a", "1": "b"}), MERGED),
+        (dict[Level, str], {Level.LOW: "a", 1: "b"}, MERGED),
+        (Box[dict[uuid.UUID, str]], Box({ID: "a", str(ID): "b"}), MERGED),
+        (Scores, Scores.model_construct(names={1: "a", "1": "b"}), MERGED),
+        (dict[float, str], {1: "a", "1.0": "b"}, MERGED),
+        (list[dict[uuid.UUID, str]], [{ID: "a", str(ID).upper(): "b"}], MERGED),
+        (Renamed, Renamed(logit_bias={2**53: "a", ODD: "b"}), MERGED),
+        (Event, with_attributes(Event(1, 1), source="a"), "attribute 'source' of Event"),
+        (Any, [with_attributes(Event(1, 1), source="a")], "attribute 'source' of Event"),
+        (Request, Request(events=[with_attributes(Event(1, 1), source="a")]), "attribute 'source' of Event"),
+        (Prompt, with_attributes(Prompt(["a"]), uses=1), "attribute 'uses' of Prompt"),
+        (Prompt, with_attributes(Prompt(["a"]), lengths=np.array([2])), "attribute 'lengths' of Prompt"),
+        (Prompt, with_attributes(Prompt(["a"]), dice=[random.Random(2)]), "attribute 'dice' of Prompt"),
+        (Slotted, with_attributes(Slotted(1), tag="a"), "attribute 'tag' of Slotted"),
+        (Renamed, with_attributes(Renamed(), source="a"), "attribute 'source' of Renamed"),
+        (float, ODD, ROUNDED),
+        (list[str | float | None], [0.5, -ODD], ROUNDED),
+        (set[float], {float(2**53), ODD}, ROUNDED),
+        (dict[float, str], {ODD: "a"}, ROUNDED),
+        (Event, Event(ODD, ODD), ROUNDED),
+        (Box[float], Box(ODD), ROUNDED),
+        (Renamed, Renamed(ODD), ROUNDED),
+        (Scores, {"best": ODD}, ROUNDED),
+        (np.float64, ODD, ROUNDED),
+        (np.float32, 2**24 + 1, ROUNDED),
+        (np.float32, 0.1, ROUNDED),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_a_value_that_would_change_fails_its_call(hint: Any, sent: Any, text: str) -> None:
+    with Remote(hint) as remote:
+        for call in (remote.echo, remote.channel.bind("test.Models/echo")):
+            with pytest.raises(ucrpc.InvalidArgument, match=text):
+                call(value=sent)
+        assert not remote.got
+
+        remote.got.append(sent)
+        with pytest.raises(ucrpc.Internal, match=text):
+            remote.give()
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent"),
+    [
+        (dict[float, str], {1: "a", 1.5: "b", 2**60: "c", 1e300: "d"}),
+        (list[float], [1, -(2**53), 2**53, 2**80, 1e300, float("inf")]),
+        (list[int | float], [ODD, float(ODD)]),
+        (Event, Event(ODD, float(ODD))),
+        (np.float32, 3),
+        (Box[int], Box[int](1)),
+        (Slotted, Slotted(1)),
+        (Renamed, Renamed(2, {0.5: "a"})),
+    ],
+)
+def test_a_value_that_stays_equal_arrives(hint: Any, sent: Any) -> None:
+    with Remote(hint) as remote:
+        assert remote.echo(sent) == sent
+
+
+def test_derived_attributes_are_derived_again() -> None:
+    sent = Prompt(["b", "a"])
+    assert sent.text == "a b"
+    with Remote(Prompt) as remote:
+        got = remote.echo(sent)
+        assert (got.text, got.lengths.tolist(), got.uses) == ("a b", [1, 1], 0)
+
+        sent.words.reverse()
+        with contextlib.suppress(ucrpc.InvalidArgument):
+            remote.echo(sent)
+        assert sent.words == ["b", "a"]
+
+
+@pytest.mark.usefixtures("size")
+@pytest.mark.parametrize("is_intercepted", [False, True])
+@pytest.mark.parametrize("result", [object(), {"$array": 1}, np.zeros(1, "O")], ids=["class", "key", "dtype"])
+def test_a_result_that_cannot_be_encoded_is_not_reported_as_raised(
+    result: Any, is_intercepted: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    service = ucrpc.Service("test.Results")
+
+    @service.method
+    def plain() -> Any:
+        return result
+
+    @service.method
+    def stream() -> Iterator[Any]:
+        yield result
+
+    @service.method
+    def raising() -> Iterator[Any]:
+        yield 1
+        raise TypeError
+
+    @service.raw
+    def raw(message: bytes, cx: ucrpc.Context) -> Any:
+        return result
+
+    interceptors: Any = [lambda method, cx: contextlib.nullcontext()] * is_intercepted
+    with ucrpc.Server("tcp://127.0.0.1:0", service, interceptors=interceptors) as server:
+        channel: Any = ucrpc.Channel(server.address, timeout=PATIENCE)
+        for call in (channel.bind(plain), lambda: list(channel.bind(stream)()), channel.bind("test.Results/raw")):
+            with pytest.raises(ucrpc.Internal, match=r"^the result cannot be sent"):
+                call()
+        assert [it.message for it in caplog.records if it.exc_info] == [
+            f"the result of test.Results/{it} cannot be sent" for it in ("plain", "stream", "raw")
+        ]
+        with pytest.raises(ucrpc.Internal, match="the handler has raised TypeError"):
+            list(channel.bind(raising)())
