@@ -1,5 +1,10 @@
 //! The work for each value of a message. `_json.py` uses it, and `docs/internals/wire-format.md` defines the format.
 
 pub(crate) mod encode;
+pub(crate) mod fields;
 pub(crate) mod lists;
+pub(crate) mod marks;
+pub(crate) mod packed;
 pub(crate) mod references;
+pub(crate) mod scalars;
+pub(crate) mod unset;

@@ -13,7 +13,7 @@ use ucrpc::Bytes;
 
 use crate::{
     callback,
-    json::encode::{close, write_integer, write_string},
+    json::scalars::{close, write_ascii_string, write_integer},
     memory::{
         buffer::Buffer,
         device::DeviceArray,
@@ -38,9 +38,12 @@ fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     text.push(b'[');
     for (name, array) in arrays {
         text.push(b'[');
-        write_string(&mut text, name.cast::<PyString>()?)?;
+        write_ascii_string(&mut text, name.cast::<PyString>()?)?;
         text.push(b',');
-        write_string(&mut text, callback::call(name_of, (array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?)?;
+        write_ascii_string(
+            &mut text,
+            callback::call(name_of, (array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?,
+        )?;
 
         text.extend_from_slice(b",[");
         for size in array.getattr(intern!(py, "shape"))?.cast::<PyTuple>()? {

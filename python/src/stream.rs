@@ -1,6 +1,7 @@
 //! The two ends of a stream of serialized messages.
 
 use std::{
+    collections::VecDeque,
     future::poll_fn,
     pin::pin,
     process,
@@ -12,6 +13,7 @@ use pyo3::{exceptions::PyRuntimeError, prelude::*, types::PyBytes};
 use ucrpc::{
     Bytes, Code, Status, Streaming,
     raw::{__private::batches_of_call, streaming::StreamSender},
+    transport::__private::PerProcess,
 };
 
 use crate::{
@@ -25,14 +27,24 @@ use crate::{
     unread::Unread,
 };
 
-/// How many messages a producer may be ahead of the stream's window. They may be large, so they are few.
-const AHEAD: usize = 8;
+/// How many messages a producer may be ahead of the stream's window. With only a few, its thread would take turns with the dispatcher's
+/// all the time.
+const AHEAD: usize = 256;
+
+/// How many of the messages that are ahead may have more than `SHORT_ITEM` bytes.
+const LONG_AHEAD: usize = 8;
+
+/// `AHEAD` messages of this many bytes take 1 MiB.
+const SHORT_ITEM: usize = 4 << 10;
 
 /// The producer of a message with more bytes of arrays is not ahead at all.
 const LARGE_ITEM: usize = 2 << 20;
 
 /// `gather` returns after so many messages, because short ones may keep much larger buffers alive.
 const MAX_GATHERED: usize = 64;
+
+/// The id of this process. Reading it here spares each message a system call.
+static PROCESS: PerProcess<u32> = PerProcess::new(process::id);
 
 /// Becomes `bytes` in Python.
 pub(crate) struct Message(pub(crate) Bytes);
@@ -104,7 +116,7 @@ pub(crate) struct Receiver {
 impl Receiver {
     pub(crate) fn new(messages: Streaming<Item>) -> Self {
         let reading = Reading { messages: Some(messages), ..Reading::default() };
-        Self { reading: Arc::new(Mutex::new(reading)), process: process::id(), _watch: None }
+        Self { reading: Arc::new(Mutex::new(reading)), process: *PROCESS.get(), _watch: None }
     }
 
     /// The replies to a call, which fail when the scope of `watch` is cancelled.
@@ -120,7 +132,7 @@ impl Receiver {
     }
 
     fn is_inherited(&self) -> bool {
-        self.process != process::id()
+        self.process != *PROCESS.get()
     }
 }
 
@@ -242,20 +254,33 @@ where
     }))
 }
 
+struct Queue {
+    items: StreamSender<Item>,
+    /// A stream for each of the last long items, which ends when that item has left the queue.
+    long_items: VecDeque<Streaming<()>>,
+}
+
 #[pyclass(frozen, module = "ucrpc._native")]
-pub(crate) struct Sender(Arc<Mutex<Option<StreamSender<Item>>>>);
+pub(crate) struct Sender(Arc<Mutex<Option<Queue>>>);
 
 impl Sender {
     /// Gives false if nobody reads the stream any more. Dropping the future after its first poll makes the stream fail.
     fn send_item(&self, mut item: Item, is_large: bool) -> impl Future<Output = bool> + use<> {
         let shared = self.0.clone();
-        let queued = is_large.then(|| item.watch());
+        let mut queued = (item.pieces.len() > SHORT_ITEM).then(|| item.watch());
         async move {
-            let Some(mut sender) = lock(&shared).take() else { return false };
-            if sender.send(item).await.is_err() {
+            let Some(mut queue) = lock(&shared).take() else { return false };
+            if queued.is_some()
+                && queue.long_items.len() == LONG_AHEAD
+                && let Some(mut oldest) = queue.long_items.pop_front()
+            {
+                oldest.next().await;
+            }
+            if queue.items.send(item).await.is_err() {
                 return false;
             }
-            *lock(&shared) = Some(sender);
+            queue.long_items.extend(queued.take_if(|_| !is_large));
+            *lock(&shared) = Some(queue);
 
             if let Some(mut queued) = queued {
                 queued.next().await;
@@ -299,6 +324,17 @@ impl Sender {
         Ok(Op::new(async { Ok(sending.await) }).light(true))
     }
 
+    /// Like `send`, but gives `None` instead of an operation if the message has found room at once. An event loop must not use
+    /// this, because it may skip the turn in which a producer lets other tasks run.
+    fn send_at_once(&self, message: &[u8]) -> Option<Op> {
+        let mut sending = Box::pin(self.send_item(Item::new(Bytes::copy_from_slice(message)), false));
+        match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(true) => None,
+            Poll::Ready(false) => Some(Op::new(async { Ok(false) }).light(true)),
+            Poll::Pending => Some(Op::new(async { Ok(sending.await) }).light(true)),
+        }
+    }
+
     /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
     /// something to read.
     fn send_pieces(
@@ -316,13 +352,13 @@ impl Sender {
     }
 
     fn finish(&self) {
-        lock(&self.0).take().into_iter().for_each(StreamSender::finish);
+        lock(&self.0).take().into_iter().for_each(|queue| queue.items.finish());
     }
 
     fn fail(&self, failure: Failure) {
         let status = to_status(failure);
-        if let Some(sender) = lock(&self.0).take() {
-            sender.fail(status);
+        if let Some(queue) = lock(&self.0).take() {
+            queue.items.fail(status);
         }
     }
 }
@@ -340,6 +376,7 @@ pub(crate) fn copy_pieces(buffer: &Bound<'_, PyAny>, as_batches: bool) -> PyResu
 
 #[pyfunction]
 pub(crate) fn pipe() -> (Sender, Receiver) {
-    let (sender, messages) = Streaming::channel(AHEAD);
-    (Sender(Arc::new(Mutex::new(Some(sender)))), Receiver::new(messages))
+    let (items, messages) = Streaming::channel(AHEAD);
+    let queue = Queue { items, long_items: VecDeque::new() };
+    (Sender(Arc::new(Mutex::new(Some(queue)))), Receiver::new(messages))
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::VecDeque,
-    io::BufRead,
     sync::{Arc, Mutex},
 };
 
@@ -14,6 +13,7 @@ use ucrpc::{Bytes, raw::wire::Segments};
 
 use crate::{
     errors::invalid,
+    json::packed,
     layout,
     lock::lock,
     memory::{
@@ -69,17 +69,24 @@ impl Pieces {
         done
     }
 
-    /// The length of the first line with its newline, or of everything.
-    fn line_len(&self) -> usize {
+    /// The length up to and with the first newline from the offset `start` on, or that of everything.
+    fn line_len(&self, start: usize) -> usize {
         let mut len = 0;
         for piece in &self.0 {
-            let searched = (&piece[..]).skip_until(b'\n').unwrap_or(piece.len());
-            len += searched;
-            if piece[..searched].ends_with(b"\n") {
-                break;
+            let skipped = start.saturating_sub(len).min(piece.len());
+            if let Some(at) = memchr::memchr(b'\n', &piece[skipped..]) {
+                return len + skipped + at + 1;
             }
+            len += piece.len();
         }
         len
+    }
+
+    /// The length of the first line, whose packed values may contain newlines.
+    fn message_len(&self) -> usize {
+        let mut header = [0; packed::HEADER];
+        header.iter_mut().zip(self.0.iter().flatten()).for_each(|(target, byte)| *target = *byte);
+        self.line_len(packed::text_offset(&header))
     }
 
     /// Copies the last bytes, which must exist.
@@ -135,7 +142,13 @@ impl Unread {
     }
 
     fn readline<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
-        let len = lock(&self.0).line_len();
+        let len = lock(&self.0).line_len(0);
+        self.take(py, len)
+    }
+
+    /// Reads the packed values and the line of JSON with which the message of a method begins.
+    fn read_message<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        let len = lock(&self.0).message_len();
         self.take(py, len)
     }
 

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from support import PATIENCE
 
 import ucrpc
-from ucrpc import _native
+from ucrpc import _json, _native
 from ucrpc._options import CALL_OPTIONS, Prepared
 
 service = ucrpc.Service("test.Json", typed=False)
@@ -74,7 +74,7 @@ def test_integers_of_every_length_are_written_as_json_writes_them() -> None:
     edges = [base**power + step for base in (2, 10) for power in range(66) for step in (-1, 0)]
     for number in [*edges, *(-it for it in edges)]:
         value = [[number], [7, number, 8], [number, True, 1], [number, [number], 2.5], []]
-        assert _native.encode(value, repr, repr)[0].decode() == json.dumps(value, separators=(",", ":"))
+        assert _json.encode(value)[0].decode() == json.dumps(value, separators=(",", ":"))
 
 
 @pytest.mark.parametrize("shape", [2, 4, 1 << 62])

@@ -18,7 +18,7 @@ from ucrpc import _dtypes, _json, _layout, _native
 
 
 def encode_item(arrays: dict[str, _dtypes.Array]) -> bytes:
-    parts = _json.to_item(*_native.encode(arrays, _json.simplify, _json.key_text))
+    parts = _json.to_item(*_json.encode(arrays))
     assert isinstance(parts, list)
     return b"".join(part if isinstance(part, bytes) else part.tobytes() for part in parts)
 
@@ -107,7 +107,7 @@ VALUES = st.recursive(
 @given(VALUES)
 @example([19933688932870350000, 2**64, -(2**63) - 1, 2**200])
 def test_values_travel_as_with_the_module_json(value: object) -> None:
-    message, _ = _native.encode(value, _json.simplify, _json.key_text)
+    message, _ = _json.encode(value)
     expected = repr(json.loads(json.dumps(value)))
     assert repr(json.loads(message)) == expected
     assert repr(_json.decode(message, {})) == expected
@@ -117,11 +117,11 @@ def test_a_value_that_contains_itself_is_refused() -> None:
     value: dict[str, object] = {}
     value["self"] = [value]
     with pytest.raises(ValueError, match="contains itself"):
-        _native.encode(value, _json.simplify, _json.key_text)
+        _json.encode(value)
 
 
 def test_the_encoder_does_not_limit_the_depth() -> None:
     value: list[object] = []
     for _ in range(20_000):
         value = [value]
-    assert _native.encode(value, _json.simplify, _json.key_text)[0] == b"[" * 20_001 + b"]" * 20_001
+    assert _json.encode(value)[0] == b"[" * 20_001 + b"]" * 20_001

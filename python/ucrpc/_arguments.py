@@ -13,14 +13,14 @@ from typing import Any
 import numpy as np
 
 from . import _json, _native, _unset, _values
-from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in
+from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in, has_changed_keys
 from ._decorators import is_generator, signature_of
 from ._dtypes import Array
 from ._errors import Internal, InvalidArgument, RpcError
 from ._layout import Malformed
 from ._logging import log
-from ._unset import FIRST_OF_SUFFIX, NOTHING, Unset
-from ._values import Converter, key_text, scalar_type, simplify
+from ._unset import NOTHING, Unset
+from ._values import Converter, key_text, scalar_type, simplifier
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -68,16 +68,16 @@ class Signature:
             hints = {}
         self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
 
-    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
-        """The JSON, and the arrays that it refers to."""
+    def encode_arguments(self, arguments: dict[str, Any], packs: bool) -> tuple[bytes, dict[str, Array]]:
+        """The message and its arrays. `packs` lets a typed call and its result have packed values."""
         try:
-            return _native.encode(arguments, _json.simplify, _json.key_text)
+            return _json.encode(arguments)
         except Malformed as change:
             raise _refusal(change) from None
 
-    def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
+    def encode_result(self, result: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
         """Raises `Malformed` if the result would arrive as another value."""
-        return _native.encode(result, _json.simplify, _json.key_text)
+        return _native.encode(result, _json.simplifier, _json.key_text, packs)[:2]
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
         """The function's result, or an item of its stream. Raises `Malformed`."""
@@ -117,7 +117,7 @@ class UnknownSignature(Signature):
     def __init__(self) -> None:
         super().__init__(lambda **arguments: None)
 
-    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+    def encode_arguments(self, arguments: dict[str, Any], packs: bool) -> tuple[bytes, dict[str, Array]]:
         try:
             return encode_by_name(arguments)
         except Malformed as change:
@@ -178,31 +178,27 @@ class TypedSignature(Signature):
                     defaults[name] = it.default
         return defaults
 
-    def encode_arguments(self, arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+    def encode_arguments(self, arguments: dict[str, Any], packs: bool) -> tuple[bytes, dict[str, Array]]:
         try:
-            encoded = _native.encode(arguments, simplify, key_text)
-            if FIRST_OF_SUFFIX in encoded[0]:
-                encoded = _unset.mark(*encoded)
+            message, arrays, has_other_keys = _native.encode(arguments, simplifier, key_text, packs, True)
             if self._watches_arguments:
-                self._audit_arguments(arguments, encoded[0])
+                self._audit_arguments(arguments, has_other_keys and has_changed_keys(message))
         except Malformed as change:
             raise _refusal(change) from None
-        return encoded
+        return message, arrays
 
-    def _audit_arguments(self, arguments: dict[str, Any], message: bytes) -> None:
+    def _audit_arguments(self, arguments: dict[str, Any], may_lose_keys: bool) -> None:
         for name, value in arguments.items():
             slot = self._slots.get(name if self._others is None or name in self._named else self._others)
             if slot is not None and slot.watches_sending:
-                slot.audit.sending(value, message)
+                slot.audit.sending(value, may_lose_keys)
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
-    def encode_result(self, result: Any) -> tuple[bytes, dict[str, Array]]:
-        encoded = _native.encode(result, simplify, key_text)
-        if FIRST_OF_SUFFIX in encoded[0]:
-            encoded = _unset.mark(*encoded)
+    def encode_result(self, result: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
+        message, arrays, has_other_keys = _native.encode(result, simplifier, key_text, packs)
         if self._result.watches_sending:
-            self._result.audit.sending(result, encoded[0])
-        return encoded
+            self._result.audit.sending(result, has_other_keys and has_changed_keys(message))
+        return message, arrays
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
         slot = self._result
@@ -210,7 +206,7 @@ class TypedSignature(Signature):
         try:
             result = slot.converter.convert(plain, _unset.find(message, plain) if slot.has_models else NOTHING)
             if slot.watches_receiving:
-                slot.audit.received(plain, result)
+                slot.audit.received(plain, result, message)
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
         return result
@@ -237,7 +233,7 @@ class TypedSignature(Signature):
             try:
                 arguments[name] = slot.converter.convert(plain, unset)
                 if slot.watches_receiving:
-                    slot.audit.received(plain, arguments[name])
+                    slot.audit.received(plain, arguments[name], message)
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
             except Exception as error:

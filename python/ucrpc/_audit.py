@@ -65,8 +65,8 @@ class Audit:
         self.watches_sending = bool(self._models or self._text_keys or self._lossy)
         self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
-    def sending(self, value: Any, message: bytes) -> None:
-        """Raises `Malformed` if the value would arrive as another. `message` has its JSON."""
+    def sending(self, value: Any, may_lose_keys: bool) -> None:
+        """Raises `Malformed` if the value would arrive as another. `may_lose_keys` comes from `has_changed_keys`."""
         for shape, values in self._lossy.columns(value) if self._lossy else ():
             self._refuse(_lost_zone(values) if _has_times(shape) else _lost_fields(shape, values))
 
@@ -74,7 +74,7 @@ class Audit:
             if isinstance(model, shape.kind):
                 self._refuse(_change_in(model, shape.kind))
 
-        if self._text_keys and _OTHER_KEY.search(message):
+        if self._text_keys and may_lose_keys:
             self._refuse(_lost_keys(self._dictionaries(value)))
 
     def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
@@ -95,7 +95,7 @@ class Audit:
         if change:
             raise Malformed(f"{self._what} would not arrive as it is: {change}")
 
-    def received(self, plain: Any, value: Any) -> None:
+    def received(self, plain: Any, value: Any, message: bytes) -> None:
         """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint or lacks a part of it."""
         for shape, member in self._constrained.find(value) if self._constrained else ():
             try:
@@ -115,7 +115,7 @@ class Audit:
         for shape, dictionary in self._parsed_keys.find(plain) if self._parsed_keys else ():
             if shape.keys and type(dictionary) is dict:
                 _check_keys(dictionary, shape.keys.hint)
-        for _, values in self._floats.columns(value) if self._floats else ():
+        for _, values in self._floats.columns(value) if self._floats and _native.has_long_integer(message) else ():
             if huge := {it for it in values if isinstance(it, float) and not -_EXACT < it < _EXACT}:
                 _check_integers(plain, value, huge)
 
@@ -132,6 +132,11 @@ class Audit:
                 )
                 self._checks[shape] = lambda value: adapter.validate_python((value,))
         return shape in self._checks
+
+
+def has_changed_keys(message: bytes) -> bool:
+    """Returns true if a key in the JSON looks like a number, a date, a UUID or a constant."""
+    return _OTHER_KEY.search(message, _native.text_start(message)) is not None
 
 
 def _check_keys(plain: dict[str, Any], hint: Any) -> None:
@@ -164,8 +169,8 @@ def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
     Only the server knows if it converts the keys of an argument back, or makes a model of it again.
     """
     try:
-        message, arrays = _native.encode(arguments, _json.simplify, _json.key_text)
-        if not _OTHER_KEY.search(message):
+        message, arrays, has_other_keys = _native.encode(arguments, _json.simplifier, _json.key_text)
+        if not (has_other_keys and has_changed_keys(message)):
             return message, arrays
     except TypeError:
         # A name does not say whether its service is typed, and only a typed one can expect these values.

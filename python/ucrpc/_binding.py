@@ -107,7 +107,8 @@ class Binding:
             arguments |= {name: it for name, it in self._declared.defaults.items() if name not in arguments}
 
         try:
-            return self._signature.encode_arguments(arguments)
+            # `into` may name `bytes` of the result, which must then be arrays.
+            return self._signature.encode_arguments(arguments, self._into is None)
         except TypeError as error:
             _name_tensor(error, arguments)
             raise

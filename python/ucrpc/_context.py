@@ -33,6 +33,7 @@ class Context(Received):
         "_has_written",
         "_held",
         "_is_in_pieces",
+        "_reads_packed",
         "_request",
         "_response",
         "_result",
@@ -49,6 +50,7 @@ class Context(Received):
         self._result: dict[str, Array] | None = None
         self._sender: _native.Sender | None = None
         self._is_in_pieces = False
+        self._reads_packed = False
         self._claim: _native.Claim | None = None
         self._has_written = False
         self._written: list[Array] | None = None

@@ -10,6 +10,9 @@ BAD_REQUEST = 1003
 BAD_RESPONSE = 2002
 INTERNAL = 2001
 
+# What a server of release 0.1 answers to a message with packed values.
+_OLD_SERVER = "the message is not valid JSON: 'utf-8' codec can't decode byte 0xff in position 0:"
+
 
 class RpcError(Exception):
     """A call has failed. A handler raises one to send its code, message and metadata to the caller."""
@@ -126,6 +129,8 @@ def from_status(code: int, message: str, metadata: _metadata.Entries, did_not_ru
     if code in DeadlineExceeded._codes:
         # The Rust library names its own setting, which a Python program does not have.
         message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
+    if code == BAD_REQUEST and message.startswith(_OLD_SERVER):
+        message = "the server cannot read this call's packed values: upgrade it to ucrpc 0.2"
     error = _BY_CODE.get(code, RpcError)(message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
     return error

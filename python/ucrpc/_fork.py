@@ -1,6 +1,7 @@
 """Does at import what a fork must not interrupt. `src/fork.rs` says why."""
 
 import contextlib
+import types
 
 import numpy as np
 
@@ -18,7 +19,10 @@ def prepare() -> None:
             _native.prepare_for_forks(options, ChannelSettings([]), ServerSettings([]))
 
     # These values reach each name and import that the native code for JSON and arrays looks up at its first use.
-    for value in (np.zeros(1, np.uint8), {"\n": b"\0"}):
-        message, arrays = _native.encode(value, _json.simplify, _json.key_text)
+    for value in (np.zeros(1, np.uint8), {"\ud800": b"\0"}):
+        message, arrays = _json.encode(value)
         _native.pack(arrays)
         _json.decode(message, _layout.copies(_native.describe(arrays), _native.Unread(b"\0")))
+    model = types.SimpleNamespace(__pydantic_fields_set__=set())
+    _native.note_unset(model, {}, lambda kind: True)
+    _native.Fields((), None, vars)(model)

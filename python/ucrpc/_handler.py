@@ -66,8 +66,10 @@ class Handler:
                 if self.damage is not None:
                     self.damage.check()
                 response = self.function(request.message, cx)
-                if self.encode is not None:
-                    response = self._prepare(self.encode, response, cx)
+                try:
+                    response = response if self.encode is None else self.encode(response, cx)
+                except Exception as error:
+                    raise self._unsendable(error) from None
             else:
                 response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
                 if self.pieces is not None:
@@ -76,7 +78,10 @@ class Handler:
             if cx._sender is None:
                 if _device.in_use:
                     await self._to_host(cx, runner)
-                self._prepare(cx._reply, response, runner.host)
+                try:
+                    cx._reply(response, runner.host)
+                except Exception as error:
+                    raise self._unsendable(error) from None
             else:
                 cx._sender.finish()
         except BaseException as error:
@@ -152,14 +157,18 @@ class Handler:
             async for item in iterator:
                 if self.damage is not None and self.destination is None:
                     self.damage.check()
-                message = item if self.encode is None else self._prepare(self.encode, item, cx)
+                try:
+                    message = item if self.encode is None else self.encode(item, cx)
+                except Exception as error:
+                    raise self._unsendable(error) from None
                 if _device.in_use and type(message) is list and _device.among(message):
                     message = await self._item_to_host(message, cx, runner)
 
-                sending = self._prepare(sender.send, message)
+                is_quick = type(message) is bytes and not self.is_async
+                sending = sender.send_at_once(message) if is_quick else self._prepare(sender.send, message)
                 # That has made a copy, and the generator may want to resize or close this memory.
                 del message
-                if not await runner.wait(sending):
+                if sending is not None and not await runner.wait(sending):
                     raise Cancelled("nobody reads the stream any more")
         finally:
             if inspect.isasyncgen(iterator):
@@ -178,18 +187,22 @@ class Handler:
         return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
 
     def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
-        """Runs a step that prepares a result for the wire. Its exceptions are not the handler's."""
+        """Runs a step that prepares a result for the wire. The paths of small calls have this inline."""
         try:
             return step(*arguments)
-        except RpcError:
-            raise
-        except Malformed as change:
-            raise bad_response(f"the result cannot be sent: {change}") from None
         except Exception as error:
-            # The text may come from the program's serializers, and so may have secrets.
-            log.error("the result of %s cannot be sent", self.path, exc_info=error)
-            name = type(error).__name__
-            raise bad_response(f"the result cannot be sent: the server's log has the {name} of its encoding") from None
+            raise self._unsendable(error) from None
+
+    def _unsendable(self, error: Exception) -> RpcError:
+        """What the caller learns if the handler has succeeded, and encoding its result has raised `error`."""
+        if isinstance(error, RpcError):
+            return error
+        if isinstance(error, Malformed):
+            return bad_response(f"the result cannot be sent: {error}")
+        # The text may come from the program's serializers, and so may have secrets.
+        log.error("the result of %s cannot be sent", self.path, exc_info=error)
+        name = type(error).__name__
+        return bad_response(f"the result cannot be sent: the server's log has the {name} of its encoding")
 
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
         """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""

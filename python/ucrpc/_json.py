@@ -3,7 +3,7 @@
 import collections
 import json
 import math
-from collections.abc import Iterator, Set
+from collections.abc import Callable, Iterator, Set
 from typing import Any
 
 import msgspec
@@ -16,12 +16,22 @@ from ._layout import Malformed
 _ARRAY = "$array"
 _BYTES = "$bytes"
 _DOLLAR = ord("$")
+# The first byte of a message with packed values.
+_PACKED = b"\xff"
+
+READS_PACKED = (_PACKED, b"\r\t")
+"""A request begins with one of these if its result may have packed values."""
 
 _decode = msgspec.json.Decoder().decode
 
 
-def simplify(value: Any) -> Any:
-    """For `_native.encode`: what the module `json` makes of a value, or else an array."""
+def simplifier(kind: type) -> Callable[[Any], Any]:
+    """For `_native.encode`."""
+    return _simplify
+
+
+def _simplify(value: Any) -> Any:
+    """What the module `json` makes of a value, or else an array."""
     if isinstance(value, np.generic) and value.dtype.kind in "biuf":
         return value.item()
     if isinstance(value, dict):
@@ -49,29 +59,37 @@ def key_text(key: Any) -> str:
     return text
 
 
+def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
+    """The JSON of a value of an untyped service, and the arrays that it refers to."""
+    return _native.encode(value, simplifier, key_text)[:2]
+
+
 def parse(message: bytes) -> Any:
     """The value, with references in place of its arrays. Raises `Malformed`."""
+    return decode(message, None)
+
+
+def decode(message: bytes, arrays: dict[str, Array] | None, max_repeated: float = math.inf) -> Any:
+    """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
+    is_packed = message[:1] == _PACKED
+    text = message[_native.text_start(message) :] if is_packed else message
     try:
         try:
-            return _decode(message)
+            parsed = _decode(text)
         except msgspec.DecodeError:
             # msgspec is several times faster, but refuses NaN, infinities and lone surrogates.
-            return json.loads(message.decode())
+            parsed = json.loads(text.decode())
+        return _native.resolve(parsed, message, arrays, max_repeated) if _DOLLAR in text else parsed
     except (ValueError, RecursionError) as error:
         raise Malformed(f"the message is not valid JSON: {error}") from None
 
 
 def resolve(parsed: Any, arrays: dict[str, Array], max_repeated: float) -> Any:
-    """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
+    """Does the rest of `decode` for a part of the result of `parse`."""
     try:
-        return _native.resolve(parsed, arrays, max_repeated)
+        return _native.resolve(parsed, b"", arrays, max_repeated)
     except ValueError as error:
         raise Malformed(f"the message is not valid JSON: {error}") from None
-
-
-def decode(message: bytes, arrays: dict[str, Array], max_repeated: float = math.inf) -> Any:
-    parsed = parse(message)
-    return resolve(parsed, arrays, max_repeated) if _DOLLAR in message else parsed
 
 
 def names_in(parsed: Any) -> set[str]:
@@ -91,8 +109,8 @@ def names_in(parsed: Any) -> set[str]:
 def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
     """The names of the arrays at paths such as "layers.0.keys". A path with no array or with several is left out."""
     try:
-        pending = [("", json.loads(message))]
-    except (ValueError, RecursionError):
+        pending = [("", parse(message))]
+    except Malformed:
         return {}
 
     # Only these are followed, because all paths of a message could take far more memory than the message itself.
@@ -141,7 +159,9 @@ def to_item(message: bytes, found: dict[str, Array]) -> bytes | list[Array | byt
 
 
 def from_item(item: _native.Unread) -> tuple[bytes, dict[str, Array]]:
-    message = item.readline()
+    message = item.read_message()
+    if not item:
+        return message, {}
     description = item.readline()
     if not description.endswith(b"\n"):
         return message + description, {}

@@ -1,8 +1,11 @@
 """Makes pydantic's models of their form in JSON, which has the names of the fields and never their aliases."""
 
 import functools
-from collections.abc import Iterator, Set
-from typing import Any
+import inspect
+import sys
+import types
+from collections.abc import Callable, Iterator
+from typing import Annotated, Any
 
 from . import _unset
 from ._shapes import Search, Shape, is_model, shape_of
@@ -19,6 +22,8 @@ class Restorer:
         self._model = model
         self.shape = shape_of(model)
         self._with_models = Search(self.shape, lambda it: is_model(it.kind)).above
+        # Inside a union, it is not certain which model pydantic will choose.
+        self._with_defaults = Search(self.shape, _has_defaults, enters_unions=False)
 
         nodes = list(_nodes(model.__pydantic_core_schema__, set()))
         kinds = {it["type"] for it in nodes if isinstance(it.get("type"), str)}
@@ -53,9 +58,11 @@ class Restorer:
         self.may_change = self.runs_code or "union" in kinds or edits_text or may_collide
 
     def restore(self, plain: Any, converted: dict[str, Any], unset: Unset) -> Any:
-        """`converted` replaces some of the fields in `plain`."""
-        if unset or self._needs_aliases:
-            given = self._as_input(self.shape, plain, unset, True, converted)
+        """`converted` replaces some of the fields in `plain`, which loses those that pydantic fills in itself."""
+        if unset:
+            self._drop_defaults([plain], unset)
+        if self._needs_aliases:
+            given = self._as_input(self.shape, plain, converted)
         else:
             given = plain | converted if converted else plain
 
@@ -64,13 +71,48 @@ class Restorer:
             _unset.apply(model, plain, unset)
         return model
 
-    def _as_input(self, shape: Shape, plain: Any, unset: Unset, is_certain: bool, converted: dict[str, Any]) -> Any:
-        """What the sender's constructors have got. Inside a union, it is not certain that `shape` will be chosen."""
+    def restore_list(self, plain: list[Any], unset: Unset) -> list[Any]:
+        """Gives the results of `restore` for all items, in a fraction of the time."""
+        if self._list_validator is None:
+            return [self.restore(it, {}, unset) for it in plain]
+
+        if unset:
+            self._drop_defaults(plain, unset)
+        models: list[Any] = self._list_validator(plain, strict=False, by_alias=self._accepts_aliases, by_name=True)
+        if unset:
+            _unset.apply(models, plain, unset)
+        return models
+
+    @functools.cached_property
+    def _list_validator(self) -> Callable[..., Any] | None:
+        """`None` if each item needs code of its own. It stops at the first error, because a peer may send many."""
+        pydantic = sys.modules["pydantic"]
+        is_overridden = (
+            inspect.getattr_static(self._model, "model_validate") is not vars(pydantic.BaseModel)["model_validate"]
+        )
+        if self._needs_aliases or is_overridden:
+            return None
+        hint: Any = Annotated[types.GenericAlias(list, self._model), pydantic.FailFast()]
+        # An error's text would otherwise have the inputs that the model hides.
+        config = {"hide_input_in_errors": self._model.model_config.get("hide_input_in_errors", False)}
+        validate: Callable[..., Any] = pydantic.TypeAdapter(hint, config=config).validate_python
+        return validate
+
+    def _drop_defaults(self, models: list[Any], unset: Unset) -> None:
+        """pydantic does not validate a default, so a validator could refuse or change one that it gets as input."""
+        for shape, values in self._with_defaults.columns_of(models):
+            for name, default in _scalar_defaults(shape.kind).items():
+                for fields in values:
+                    is_unset = name in unset.get(id(fields), ())
+                    if is_unset and type(value := fields.get(name, ...)) is type(default) and value == default:
+                        del fields[name]
+
+    def _as_input(self, shape: Shape, plain: Any, converted: dict[str, Any]) -> Any:
+        """What the sender's constructors have got, with aliases in place of names."""
         if not isinstance(plain, list | dict) or not (shape in self._with_models or is_model(shape.kind)):
             return plain
 
-        is_certain &= len(shape.options) < 2
-        members = {key: self._as_input(part, it, unset, is_certain, {}) for key, part, it in shape.members(plain)}
+        members = {key: self._as_input(part, it, {}) for key, part, it in shape.members(plain)}
         if shape.options:
             given = members[None]
             return given | converted if converted else given
@@ -78,12 +120,7 @@ class Restorer:
             return [members.get(index, it) for index, it in enumerate(plain)]
 
         given = plain | members | converted
-        if is_model(shape.kind):
-            if is_certain:
-                _drop_defaults(shape.kind, given, unset.get(id(plain), frozenset()))
-            if self._needs_aliases:
-                return _with_aliases(shape.kind, given)
-        return given
+        return _with_aliases(shape.kind, given) if is_model(shape.kind) else given
 
 
 restorer_of = functools.cache(Restorer)
@@ -110,13 +147,13 @@ def _paths(alias: Any) -> list[list[Any]]:
     return alias if isinstance(alias[0], list) else [alias]
 
 
-def _drop_defaults(model: Any, given: dict[str, Any], unset: Set[str]) -> None:
-    """pydantic does not validate a default, so a validator could refuse or change one that it gets as input."""
-    fields = model.model_fields
-    for name in unset & fields.keys() & given.keys():
-        default = fields[name].default
-        if type(default) in _SCALARS and type(default) is type(given[name]) and default == given[name]:
-            del given[name]
+@functools.lru_cache(maxsize=1024)
+def _scalar_defaults(model: Any) -> dict[str, Any]:
+    return {name: it.default for name, it in model.model_fields.items() if type(it.default) in _SCALARS}
+
+
+def _has_defaults(shape: Shape) -> bool:
+    return is_model(shape.kind) and not shape.options and bool(_scalar_defaults(shape.kind))
 
 
 def _with_aliases(model: Any, given: dict[str, Any]) -> dict[str, Any]:

@@ -102,7 +102,7 @@ class Incoming:
         if (unread := stream.pop()) is None:
             raise Malformed("the stream has no message")
 
-        message = unread.readline()[:-1]
+        message = unread.read_message()[:-1]
         forms, length = _layout.parse(unread.readline().decode(errors="replace"))
         _check_size(len(message) + length, limit, whose, _too_large)
         incoming = Incoming(message, forms, len(message) + length, unread, stream)

@@ -4,14 +4,15 @@ import contextlib
 import copy
 import dataclasses
 import functools
+import inspect
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from . import _native
 from ._layout import Malformed
-
-_UNSET = id(msgspec.UNSET)
 
 
 class Reader:
@@ -22,6 +23,7 @@ class Reader:
         self._are_alike = are_alike
         is_struct = issubclass(kind, msgspec.Struct)
         self._names = kind.__struct_fields__ if is_struct else tuple(it.name for it in dataclasses.fields(kind))
+        self._keys = dict(zip(self._names, getattr(kind, "__struct_encode_fields__", self._names), strict=True))
 
         members = {name: it for base in reversed(kind.__mro__) for name, it in vars(base).items()}
         caches = (name for name, it in members.items() if _is_cache(it))
@@ -30,17 +32,15 @@ class Reader:
         slots = (name for name, it in members.items() if type(it).__name__ == "member_descriptor")
         self._other_slots = [name for name in slots if name not in self._expected]
 
-        has_setters = any(hasattr(members.get(name), "__set__") for name in self._names)
-        self._is_plain = bool(kind.__dictoffset__) and not (has_setters or self._other_slots)
-
-    def fields(self, value: Any) -> dict[str, Any]:
+        has_getters = any(hasattr(members.get(name), "__set__") for name in self._names)
+        has_getters |= inspect.isfunction(members["__getattribute__"])
+        self.fields: Callable[[Any], dict[str, Any]] = self._fields
         """The fields that have a value. Do not change the result. Raises `Malformed` if an attribute would be lost."""
-        if self._is_plain:
-            state: dict[str, Any] = value.__dict__
-            if tuple(state) == self._names and _UNSET not in map(id, state.values()):
-                return state
+        if kind.__dictoffset__ and not (has_getters or self._other_slots):
+            self.fields = _native.Fields(tuple(map(sys.intern, self._names)), msgspec.UNSET, self._fields)
 
-        fields = {name: it for name in self._names if id(it := getattr(value, name, msgspec.UNSET)) != _UNSET}
+    def _fields(self, value: Any) -> dict[str, Any]:
+        fields = {name: it for name in self._names if (it := getattr(value, name, msgspec.UNSET)) is not msgspec.UNSET}
         others = getattr(value, "__dict__", {}).keys() - self._expected
         if self._other_slots:
             others.update(name for name in self._other_slots if hasattr(value, name))
@@ -51,12 +51,11 @@ class Reader:
     def struct(self, value: Any) -> dict[str, Any] | list[Any]:
         """The form that msgspec reads as this struct."""
         config = self._kind.__struct_config__
-        keys = dict(zip(self._names, self._kind.__struct_encode_fields__, strict=True))
         tag = {} if config.tag is None else {config.tag_field: config.tag}
         fields = self.fields(value)
         if config.array_like:
             return [*tag.values(), *msgspec.structs.astuple(value)]
-        return tag | {keys[name]: it for name, it in fields.items()}
+        return tag | {self._keys[name]: it for name, it in fields.items()}
 
     def _check(self, value: Any, fields: dict[str, Any], others: set[str]) -> None:
         twin = None

@@ -58,15 +58,17 @@ class Method(Generic[P, R_co]):
             arguments = self._signature.arguments(message, cx._read_arrays())
         except Malformed as error:
             raise bad_request(str(error)) from None
+        cx._reads_packed = message.startswith(_json.READS_PACKED)
         function: Callable[..., Any] = self._function
         return function(**arguments)
 
     def _encode(self, result: Any, cx: Context) -> bytes:
-        message, cx._result = self._signature.encode_result(result)
+        message, cx._result = self._signature.encode_result(result, cx._reads_packed)
         return message
 
     def _encode_item(self, item: Any, cx: Context) -> Any:
-        return _json.to_item(*self._signature.encode_result(item))
+        message, arrays = self._signature.encode_result(item, cx._reads_packed)
+        return _json.to_item(message, arrays) if arrays else message
 
 
 def public_methods(kind: type) -> list[str]:

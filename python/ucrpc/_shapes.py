@@ -179,13 +179,16 @@ def _fields_of(kind: Any) -> dict[str, Any]:
 class Search:
     """Finds the parts of values whose shapes are `wanted`. It visits nothing else, and is false if there are none."""
 
-    def __init__(self, root: Shape, wanted: Callable[[Shape], object], enters_models: bool = True):
+    def __init__(
+        self, root: Shape, wanted: Callable[[Shape], object], enters_models: bool = True, enters_unions: bool = True
+    ):
         self._root = root
         holders: dict[Shape, list[Shape]] = {root: []}
         pending = [root]
         while pending:
             shape = pending.pop()
-            for part in shape.parts() if enters_models or not is_model(shape.kind) else []:
+            is_entered = (enters_models or not is_model(shape.kind)) and (enters_unions or len(shape.options) < 2)
+            for part in shape.parts() if is_entered else []:
                 if part not in holders:
                     pending.append(part)
                 holders.setdefault(part, []).append(shape)
@@ -205,7 +208,11 @@ class Search:
 
     def columns(self, value: Any) -> Iterator[tuple[Shape, list[Any]]]:
         """All wanted parts of the value, in lists that have one shape each."""
-        pending = [(self._root, [value])]
+        return self.columns_of([value])
+
+    def columns_of(self, roots: list[Any]) -> Iterator[tuple[Shape, list[Any]]]:
+        """Like `columns`, for many values at once."""
+        pending = [(self._root, roots)]
         while pending:
             shape, values = pending.pop()
             if shape in self._wanted:

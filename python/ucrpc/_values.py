@@ -69,14 +69,7 @@ def scalar_type(hint: Any) -> type | None:
 
 def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
     """The JSON, and the arrays that it refers to."""
-    return _unset.mark(*_native.encode(value, simplify, key_text))
-
-
-def simplify(value: Any) -> Any:
-    """For `_native.encode`: the value as one of JSON's types, `bytes` or an array. Its members stay as they are."""
-    kind: Any = type(value)
-    simplifier: Callable[[Any], Any] = _simplifier(kind)
-    return simplifier(value)
+    return _native.encode(value, simplifier, key_text)[:2]
 
 
 def key_text(key: Any) -> str:
@@ -85,8 +78,11 @@ def key_text(key: Any) -> str:
 
 
 @functools.lru_cache(maxsize=1024)
-def _simplifier(kind: Any) -> Callable[[Any], Any]:
-    """msgspec gets no containers, because it would silently merge keys and drop attributes inside them."""
+def simplifier(kind: Any) -> Callable[[Any], Any]:
+    """For `_native.encode`: what turns an instance into one of JSON's types, `bytes` or an array. Its members stay.
+
+    msgspec gets no containers, because it would silently merge keys and drop attributes inside them.
+    """
     if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
         return _arrays.to_array
     if issubclass(kind, enum.Enum):
@@ -96,7 +92,7 @@ def _simplifier(kind: Any) -> Callable[[Any], Any]:
     if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
         return Reader(kind, _are_alike).fields
     if is_model(kind):
-        return _dump
+        return _dumper(kind)
     if hasattr(kind, "__attrs_attrs__"):
         return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
     if issubclass(kind, Mapping):
@@ -109,10 +105,21 @@ def _to_builtins(value: Any) -> Any:
     return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
 
 
-def _dump(model: Any) -> Any:
-    dumped = model.model_dump(by_alias=False, round_trip=True)
-    _unset.note(model, dumped, simplify)
-    return dumped
+def _dumper(kind: Any) -> Callable[[Any], Any]:
+    """Calls the serializer directly unless the class overrides `model_dump`, which would double the time."""
+    overrides = kind.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
+
+    def dump(model: Any) -> Any:
+        to_python = kind.model_dump if overrides else kind.__pydantic_serializer__.to_python
+        dumped = to_python(model, by_alias=False, round_trip=True)
+        _native.note_unset(model, dumped, _OPENER)
+        return dumped
+
+    return dump
+
+
+# With `simplifier`, the dataclasses inside a model are checked for attributes that its dump has lost.
+_OPENER = _unset.opener(lambda value: simplifier(value.__class__)(value))
 
 
 def _simplify(value: Any) -> Any:
@@ -207,23 +214,38 @@ class Converter:
         is_array = isinstance(parts[0], kinds.CustomType) and parts[0].cls is np.ndarray
         self._ready = np.ndarray if is_array else hint if hint in _SCALARS else None
         self._elements = scalar_type(hint) if is_array else None
-        # Neither do lists whose items all have this type.
-        self._items = next((it for it in _SCALARS if hint == types.GenericAlias(list, it)), None)
+        # Neither do lists whose innermost items all have this type.
+        self._items, self._depth = _innermost(hint)
+        # pydantic validates a whole list of these models in one call.
+        items = typing.get_args(hint) if typing.get_origin(hint) in (list, Sequence) else ()
+        self._model = items[0] if items and is_model(items[0]) else None
 
     def convert(self, plain: Any, unset: Unset) -> Any:
         """Raises `Malformed` if the value does not fit."""
         if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
             return plain
-        if self._items is not None and type(plain) is list and _native.is_list_of(plain, self._items):
+        if self._items is not None and _native.is_list_of(plain, self._items, self._depth):
             return plain
 
         try:
+            if self._model is not None and type(plain) is list and not _fields_with_tensors(self._model):
+                return restorer_of(self._model).restore_list(plain, unset)
             return _convert(plain, self.hint, unset)
         except IndexError:
             # msgspec takes an array for a mapping, and looks up fields in it.
             raise Malformed("Expected `object`, got an array") from None
         except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
             raise Malformed(str(error)) from None
+
+
+def _innermost(hint: Any) -> tuple[type | None, int]:
+    """For an annotation such as `list[list[int]]`, the type that needs no conversion, and the number of lists."""
+    depth = 0
+    while typing.get_origin(hint) is list and typing.get_args(hint):
+        [hint] = typing.get_args(hint)
+        depth += 1
+    kind = dict if hint == dict[str, Any] else hint
+    return kind if depth and kind in (*_SCALARS, dict) else None, depth
 
 
 def _parts(part: Any, seen: set[int]) -> Iterator[Any]:

@@ -3,8 +3,7 @@
 //! Python's encoder takes longer than a small call, and msgspec's writes `null` for infinities.
 
 use std::{
-    collections::{BTreeMap, HashSet},
-    fmt::NumBuffer,
+    collections::{BTreeMap, HashSet, btree_map::Entry},
     io::Write,
     iter::Skip,
 };
@@ -13,83 +12,40 @@ use pyo3::{
     prelude::*,
     sync::PyOnceLock,
     types::{
-        PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PySet, PyString, PyTuple,
+        PyByteArray, PyBytes, PyDict, PyInt, PyList, PySet, PyString, PyTuple, PyType,
         iter::{BoundListIterator, BoundTupleIterator},
     },
 };
 
 use super::{
+    fields::Fields,
     lists,
+    packed::{Packer, join},
     references::{ARRAY, BYTES},
+    scalars::{exactly, write_number_or_constant, write_string},
+    unset::UnsetField,
 };
 use crate::{callback, errors::invalid, memory::device::DeviceArray};
+
+/// This white space begins a request without packed values whose caller reads them in the result.
+const READS_PACKED: &[u8] = b"\r\t";
 
 /// The encoder looks for a cycle at this depth, and whenever the depth has doubled.
 const FIRST_CHECK: usize = 64;
 
-/// How often `simplify` may replace one value.
+/// How often one value may be replaced by a simpler one.
 const MAX_REPLACEMENTS: usize = 8;
 
 static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-static ESCAPE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-pub(crate) fn write_string(text: &mut Vec<u8>, string: &Bound<'_, PyString>) -> PyResult<()> {
-    let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'"' && byte != b'\\';
-    if let Ok(plain) = string.to_str()
-        && plain.bytes().all(is_plain)
-    {
-        text.push(b'"');
-        text.extend_from_slice(plain.as_bytes());
-        text.push(b'"');
-        return Ok(());
-    }
-
-    let escaped = ESCAPE.import(string.py(), "json.encoder", "encode_basestring_ascii")?.call1((string,))?;
-    text.extend_from_slice(escaped.extract::<&str>()?.as_bytes());
-    Ok(())
-}
-
-pub(crate) fn write_integer(text: &mut Vec<u8>, number: &Bound<'_, PyAny>) -> PyResult<()> {
-    match number.extract::<i64>() {
-        Ok(number) => text.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes()),
-        Err(_) => text.extend_from_slice(number.str()?.to_str()?.as_bytes()),
-    }
-    Ok(())
-}
 
 /// The exception for a value that would arrive as another.
 fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {
     Ok(PyErr::from_type(py.import("ucrpc._layout")?.getattr("Malformed")?.cast_into()?, reason.to_owned()))
 }
 
-/// Ends a list or an object, each of whose members is followed by a comma.
-pub(crate) fn close(text: &mut Vec<u8>, bracket: u8) {
-    text.pop_if(|last| *last == b',');
-    text.push(bracket);
-}
-
-/// Returns false for anything but an exact string, number, boolean or `None`.
-fn write_scalar(text: &mut Vec<u8>, value: &Bound<'_, PyAny>) -> PyResult<bool> {
-    if value.is_exact_instance_of::<PyInt>() {
-        write_integer(text, value)?;
-    } else if let Ok(string) = value.cast_exact::<PyString>() {
-        write_string(text, string)?;
-    } else if let Ok(number) = value.cast_exact::<PyFloat>() {
-        match number.value() {
-            f64::INFINITY => text.extend_from_slice(b"Infinity"),
-            f64::NEG_INFINITY => text.extend_from_slice(b"-Infinity"),
-            // This form has a point or an exponent, so that it comes back as a float.
-            number => write!(text, "{number:?}")?,
-        }
-    } else if let Ok(flag) = value.cast_exact::<PyBool>() {
-        write!(text, "{}", flag.is_true())?;
-    } else if value.is_none() {
-        text.extend_from_slice(b"null");
-    } else {
-        return Ok(false);
-    }
-    Ok(true)
+fn unset_value<'py>(member: &Bound<'py, PyAny>) -> Option<Bound<'py, PyAny>> {
+    exactly::<UnsetField>(member).map(|field| field.get().0.bind(member.py()).clone())
 }
 
 /// What is left of a container.
@@ -107,12 +63,18 @@ struct Encoder<'py> {
     members: Vec<(Bound<'py, PyAny>, Bound<'py, PyAny>)>,
     check_at: usize,
     text: Vec<u8>,
+    /// `None` if the reader knows only JSON.
+    packer: Option<Packer<'py>>,
+    is_request: bool,
+    has_other_keys: bool,
     arrays: Bound<'py, PyDict>,
     /// The message, if that is a dictionary.
     top: Option<Bound<'py, PyDict>>,
     /// The keys of `top` by the addresses of their values. It is filled for the first array.
     names: BTreeMap<usize, Bound<'py, PyString>>,
-    simplify: Bound<'py, PyAny>,
+    simplifier: Bound<'py, PyAny>,
+    /// The results of `simplifier` by the addresses of their classes, which these entries keep alive.
+    simplifiers: BTreeMap<usize, (Bound<'py, PyType>, Bound<'py, PyAny>)>,
     key_text: Bound<'py, PyAny>,
 }
 
@@ -127,7 +89,7 @@ impl<'py> Encoder<'py> {
                 Rest::List(items) => (items.next().map(|item| (None, item)), b']'),
                 Rest::Tuple(items) => (items.next().map(|item| (None, item)), b']'),
             };
-            let Some((key, member)) = next else {
+            let Some((key, mut member)) = next else {
                 self.text.push(bracket);
                 self.open.pop();
                 continue;
@@ -138,6 +100,11 @@ impl<'py> Encoder<'py> {
             }
             if let Some(key) = key {
                 self.write_key(key.cast()?)?;
+                if let Some(value) = unset_value(&member) {
+                    self.text.push(b'\t');
+                    member = value;
+                }
+                self.text.push(b':');
             }
             self.begin(&member, &member, 0)?;
         }
@@ -146,21 +113,23 @@ impl<'py> Encoder<'py> {
 
     /// Writes a value, or the start of a container. `origin` is the program's own object, which was `replaced` so often to get it.
     fn begin(&mut self, value: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>, replaced: usize) -> PyResult<()> {
-        if write_scalar(&mut self.text, value)? {
+        if write_number_or_constant(&mut self.text, value)? || self.pack(value)? {
             return Ok(());
         }
 
         let py = value.py();
-        if let Ok(members) = value.cast_exact::<PyDict>() {
+        if let Some(string) = exactly(value) {
+            write_string(&mut self.text, string)
+        } else if let Some(members) = exactly(value) {
             let outer = self.members.len();
             self.take_members(members)?;
             self.text.push(b'{');
             self.enter(Rest::Dict(outer), origin)
-        } else if let Ok(list) = value.cast_exact::<PyList>() {
+        } else if let Some(list) = exactly::<PyList>(value) {
             self.text.push(b'[');
             let written = lists::write_integers(&mut self.text, list);
             self.enter(Rest::List(list.iter().skip(written)), origin)
-        } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
+        } else if let Some(tuple) = exactly::<PyTuple>(value) {
             self.text.push(b'[');
             self.enter(Rest::Tuple(tuple.iter()), origin)
         } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?)
@@ -171,9 +140,33 @@ impl<'py> Encoder<'py> {
             let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?, (value,))?;
             self.refer(BYTES, &array, origin)
         } else if replaced < MAX_REPLACEMENTS {
-            self.begin(&callback::call(&self.simplify, (value,))?, origin, replaced + 1)
+            let simpler = self.simplify(value)?;
+            self.begin(&simpler, origin, replaced + 1)
         } else {
             Err(invalid(format!("{} has no form in JSON", origin.get_type().name()?)))
+        }
+    }
+
+    fn simplify(&mut self, value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        let (_, function) = match self.simplifiers.entry(value.get_type_ptr().addr()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                new.insert((value.get_type(), callback::call(&self.simplifier, (value.get_type(),))?))
+            }
+        };
+        match exactly::<Fields>(function) {
+            Some(fields) => fields.get().__call__(value),
+            None => callback::call(function, (value,)),
+        }
+    }
+
+    /// Returns true if it has written a reference to the value's packed form.
+    fn pack(&mut self, value: &Bound<'py, PyAny>) -> PyResult<bool> {
+        // An argument that is `bytes` stays an array, because the server's `into` may name it.
+        let is_named = self.is_request && self.open.len() == 1 && value.is_exact_instance_of::<PyBytes>();
+        match &mut self.packer {
+            Some(packer) if !is_named => packer.pack(value, &mut self.text),
+            _ => Ok(false),
         }
     }
 
@@ -203,6 +196,7 @@ impl<'py> Encoder<'py> {
             return Ok(());
         }
 
+        self.has_other_keys = true;
         let texts = PySet::empty(dict.py())?;
         for (key, _) in members.iter_mut() {
             if key.is_exact_instance_of::<PyInt>() {
@@ -222,9 +216,7 @@ impl<'py> Encoder<'py> {
         if self.text.ends_with(b"{") && matches!(key.to_str(), Ok(ARRAY | BYTES)) {
             return Err(invalid(format!("the keys {ARRAY} and {BYTES} are reserved")));
         }
-        write_string(&mut self.text, key)?;
-        self.text.push(b':');
-        Ok(())
+        write_string(&mut self.text, key)
     }
 
     fn refer(&mut self, kind: &str, array: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>) -> PyResult<()> {
@@ -244,7 +236,7 @@ impl<'py> Encoder<'py> {
         if self.arrays.is_empty() {
             for (key, member) in self.top.iter().flatten() {
                 if let Ok(key) = key.cast_into::<PyString>() {
-                    self.names.insert(member.as_ptr().addr(), key);
+                    self.names.insert(unset_value(&member).unwrap_or(member).as_ptr().addr(), key);
                 }
             }
         }
@@ -262,16 +254,22 @@ impl<'py> Encoder<'py> {
     }
 }
 
-/// The JSON, and the arrays that it refers to. An array in a top-level dictionary has its key as its name.
+/// The message, the arrays that it refers to, and whether any key was no exact string. An array in a top-level dictionary has its key
+/// as its name.
 ///
-/// `simplify` replaces each value that is not exactly of one of JSON's types, `bytes` or an array of NumPy. `key_text` does that for
-/// keys other than strings and integers.
+/// `simplifier` gets each class that is not exactly one of JSON's types, `bytes` or NumPy's array, and returns a function that replaces
+/// its instances. `key_text` replaces keys other than strings and integers.
+///
+/// `packs` allows packed values, and in a request it also asks for them in the result.
 #[pyfunction]
+#[pyo3(signature = (value, simplifier, key_text, packs = false, is_request = false))]
 pub(crate) fn encode<'py>(
     value: &Bound<'py, PyAny>,
-    simplify: Bound<'py, PyAny>,
+    simplifier: Bound<'py, PyAny>,
     key_text: Bound<'py, PyAny>,
-) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyDict>)> {
+    packs: bool,
+    is_request: bool,
+) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyDict>, bool)> {
     let py = value.py();
     let text = Vec::with_capacity(256);
     let mut encoder = Encoder {
@@ -279,12 +277,23 @@ pub(crate) fn encode<'py>(
         members: Vec::new(),
         check_at: FIRST_CHECK,
         text,
+        packer: packs.then(Packer::default),
+        is_request,
+        has_other_keys: false,
         arrays: PyDict::new(py),
         top: None,
         names: BTreeMap::new(),
-        simplify,
+        simplifier,
+        simplifiers: BTreeMap::new(),
         key_text,
     };
     encoder.write(value)?;
-    Ok((PyBytes::new(py, &encoder.text), encoder.arrays))
+
+    let Encoder { text, packer, arrays, has_other_keys, .. } = encoder;
+    let message = match packer.map(|packer| packer.finish(py, &text)).transpose()?.flatten() {
+        Some(message) => message,
+        None if packs && is_request => join(py, &[READS_PACKED, &text])?,
+        None => PyBytes::new(py, &text),
+    };
+    Ok((message, arrays, has_other_keys))
 }

@@ -10,7 +10,7 @@ use pyo3::{
     ffi,
     prelude::*,
     sync::critical_section::with_critical_section,
-    types::{PyInt, PyList, PyType},
+    types::{PyFloat, PyInt, PyList, PyType},
 };
 
 /// The items at the start of a list that have exactly this type.
@@ -29,9 +29,13 @@ unsafe fn leading(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> impl It
     })
 }
 
-/// Returns true if all items have exactly this type.
+/// Returns true if `value` is `depth` levels of lists, whose innermost items all have exactly the type `kind`.
 #[pyfunction]
-pub(crate) fn is_list_of(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> bool {
+pub(crate) fn is_list_of(value: &Bound<'_, PyAny>, kind: &Bound<'_, PyType>, depth: u8) -> bool {
+    let Ok(list) = value.cast_exact::<PyList>() else { return false };
+    if depth > 1 {
+        return list.iter().all(|item| is_list_of(&item, kind, depth - 1));
+    }
     // SAFETY: counting runs no code of Python, and ends within the critical section.
     with_critical_section(list, || unsafe { leading(list, kind) }.count() == list.len())
 }
@@ -58,6 +62,42 @@ pub(super) fn write_integers(text: &mut Vec<u8>, list: &Bound<'_, PyList>) -> us
             written += 1;
         }
         written
+    })
+}
+
+/// Appends the bytes of each float of a list. Returns false if it has stopped at an item of another type.
+pub(super) fn pack_floats(data: &mut Vec<u8>, list: &Bound<'_, PyList>) -> bool {
+    pack(data, list, &list.py().get_type::<PyFloat>(), |item| {
+        // SAFETY: `pack` passes a live `float`, for which this raises nothing and runs no code of Python.
+        Some(unsafe { ffi::PyFloat_AsDouble(item) }.to_le_bytes())
+    })
+}
+
+/// Appends the bytes of each integer of a list. Returns false if it has stopped at an item that is no integer of 32 bits.
+pub(super) fn pack_integers(data: &mut Vec<u8>, list: &Bound<'_, PyList>) -> bool {
+    pack(data, list, &list.py().get_type::<PyInt>(), |item| {
+        let mut overflow = 0;
+        // SAFETY: `pack` passes a live `int`, for which this raises nothing and runs no code of Python.
+        let number = unsafe { ffi::PyLong_AsLongLongAndOverflow(item, &raw mut overflow) };
+        i32::try_from(number).ok().filter(|_| overflow == 0).map(i32::to_le_bytes)
+    })
+}
+
+/// `bytes_of` gets the items that have exactly the type `kind`, and must run no code of Python.
+fn pack<const N: usize>(
+    data: &mut Vec<u8>,
+    list: &Bound<'_, PyList>,
+    kind: &Bound<'_, PyType>,
+    bytes_of: impl Fn(*mut ffi::PyObject) -> Option<[u8; N]>,
+) -> bool {
+    with_critical_section(list, || {
+        let end = data.len() + N * list.len();
+        data.reserve(N * list.len());
+        // SAFETY: both callers pass a function that only reads a number, and the loop ends within the critical section.
+        for bytes in unsafe { leading(list, kind) }.map_while(bytes_of) {
+            data.extend_from_slice(&bytes);
+        }
+        data.len() == end
     })
 }
 

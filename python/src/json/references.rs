@@ -1,4 +1,4 @@
-//! Replaces the references in parsed JSON with their arrays.
+//! Replaces the references in parsed JSON with their arrays and packed values.
 
 use std::collections::HashSet;
 
@@ -8,13 +8,16 @@ use pyo3::{
     types::{PyDict, PyList, PyString},
 };
 
+use super::{packed::Unpacker, scalars::exactly};
 use crate::errors::invalid;
 
 pub(super) const ARRAY: &str = "$array";
 pub(super) const BYTES: &str = "$bytes";
 
-struct Resolver<'py> {
-    arrays: Bound<'py, PyDict>,
+struct Resolver<'a, 'py> {
+    packed: Unpacker<'a>,
+    /// `None` if the references to arrays stay.
+    arrays: Option<Bound<'py, PyDict>>,
     /// The `bytes` of arrays by their names, because a peer may refer to one any number of times.
     copies: Bound<'py, PyDict>,
     /// The addresses of the arrays that were referred to.
@@ -25,17 +28,20 @@ struct Resolver<'py> {
     pending: Vec<Bound<'py, PyAny>>,
 }
 
-impl<'py> Resolver<'py> {
+impl<'py> Resolver<'_, 'py> {
     /// Returns the replacement if `value` is a reference.
     fn visit(&mut self, value: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        if let Ok(members) = value.cast_exact::<PyDict>()
+        if let Some(members) = exactly::<PyDict>(value)
             && members.len() == 1
         {
             if let Some(name) = members.get_item(intern!(value.py(), ARRAY))? {
-                return self.array(&name).map(Some);
+                return self.arrays.is_some().then(|| self.array(&name)).transpose();
             }
             if let Some(name) = members.get_item(intern!(value.py(), BYTES))? {
-                return self.bytes(&name).map(Some);
+                return match exactly(&name) {
+                    Some(reference) => self.packed.unpack(reference).map(Some),
+                    None => self.arrays.is_some().then(|| self.bytes(&name)).transpose(),
+                };
             }
         }
 
@@ -46,7 +52,8 @@ impl<'py> Resolver<'py> {
     }
 
     fn array(&mut self, name: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-        let found = if name.is_exact_instance_of::<PyString>() { self.arrays.get_item(name)? } else { None };
+        let arrays = self.arrays.as_ref().filter(|_| name.is_exact_instance_of::<PyString>());
+        let found = arrays.map(|arrays| arrays.get_item(name)).transpose()?.flatten();
         let array = found.ok_or_else(|| invalid("it refers to an array that was not sent"))?;
 
         let most = self.max_repeated;
@@ -72,7 +79,7 @@ impl<'py> Resolver<'py> {
     }
 
     fn search(&mut self, container: &Bound<'py, PyAny>) -> PyResult<()> {
-        if let Ok(list) = container.cast_exact::<PyList>() {
+        if let Some(list) = exactly::<PyList>(container) {
             for (index, item) in list.iter().enumerate() {
                 if let Some(replacement) = self.visit(&item)? {
                     list.set_item(index, replacement)?;
@@ -91,15 +98,25 @@ impl<'py> Resolver<'py> {
 }
 
 /// Changes `value` in place, and returns it or its own replacement. Raises `ValueError` for a mistake of the peer.
+///
+/// `message` has the packed values. Without `arrays`, only the references to those are replaced.
 #[pyfunction]
 pub(crate) fn resolve<'py>(
     value: Bound<'py, PyAny>,
-    arrays: Bound<'py, PyDict>,
+    message: &[u8],
+    arrays: Option<Bound<'py, PyDict>>,
     max_repeated: f64,
 ) -> PyResult<Bound<'py, PyAny>> {
     let copies = PyDict::new(value.py());
-    let mut resolver =
-        Resolver { arrays, copies, used: HashSet::new(), repeated: 0.0, max_repeated, pending: Vec::new() };
+    let mut resolver = Resolver {
+        packed: Unpacker::new(message),
+        arrays,
+        copies,
+        used: HashSet::new(),
+        repeated: 0.0,
+        max_repeated,
+        pending: Vec::new(),
+    };
 
     let replacement = resolver.visit(&value)?;
     while let Some(container) = resolver.pending.pop() {
