@@ -9,9 +9,14 @@ import sys
 from ucrpc import ResourceExhausted, _json, _layout, _native, _pieces, _steps, _unset
 
 
+def lines_of(item: bytes) -> list[bytes]:
+    """The JSON, the description and the arrays, as far as they exist. Packed values are left out."""
+    return item[_native.text_start(item) :].split(b"\n", 2)
+
+
 def in_pieces(item: bytes) -> bytes | None:
     """The bytes of the arrays, if the item is accepted as a whole stream with a cut among them."""
-    contents = b"".join(item.split(b"\n", 2)[2:])
+    contents = b"".join(lines_of(item)[2:])
     cut = len(item) - len(contents) // 2
     sender, stream = _native.pipe()
     for piece in filter(None, (item[:cut], item[cut:])):
@@ -37,8 +42,8 @@ def is_accepted(item: bytes) -> bool:
         _unset.find(message, _json.decode(message, arrays))
     except _layout.Malformed:
         return False
-    if item.count(b"\n") >= 2:
-        _, description, attachment = item.split(b"\n", 2)
+    if len(lines := lines_of(item)) == 3:
+        _, description, attachment = lines
         text = description.decode(errors="replace")
         arrays = _layout.views(text, attachment)
         if text.isdigit():

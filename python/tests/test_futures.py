@@ -107,7 +107,7 @@ def test_the_exit_waits_for_futures(served: tuple[Log, str], ending: str) -> Non
 
 
 HOLDER = """
-import sys, ucrpc
+import sys, ucrpc._exit
 ucrpc._exit._MAX_IDLE, ucrpc._exit._SILENT_WAIT = {idle}, 0.1
 channel = ucrpc.Channel(sys.argv[1], timeout={timeout})
 ucrpc.future(channel.bind("test.Log/hold"))

@@ -404,7 +404,7 @@ def test_a_server_without_pieces_gets_whole_messages() -> None:
 
 
 ECHOES = """
-import sys, numpy, ucrpc
+import sys, numpy, ucrpc._binding
 ucrpc._binding._MAX_WHOLE_BYTES = 0
 service = ucrpc.Service("test.Echo", typed=True)
 

@@ -12,83 +12,28 @@ Three rules hold everywhere:
 The log lines of the native library go to the logger "ucrpc", at the level that it had when the last channel or server
 was made.
 
+The first use of a name imports NumPy, asyncio and the rest of the package. `from ucrpc import Channel` does that at
+once.
+
 Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 """
 
-from . import _fork, _native
-from ._arrays import ArrayLike
-from ._async_channel import AsyncChannel
-from ._async_server import AsyncServer
-from ._async_stream import AsyncStream
-from ._caller import detached
-from ._channel import Channel, Stream
-from ._context import Context, Requests, context
-from ._errors import (
-    AlreadyExists,
-    Cancelled,
-    DeadlineExceeded,
-    Internal,
-    InvalidArgument,
-    NotFound,
-    PermissionDenied,
-    ResourceExhausted,
-    RpcError,
-    Unauthenticated,
-    Unavailable,
-    Unimplemented,
-)
-from ._futures import future
-from ._memory import Region, freeze
-from ._native import Tls
-from ._options import CallOptions, ChannelOptions, StreamOptions
-from ._received import Reply
-from ._server import Server, serve
-from ._service import Method, Service
-from ._serving import ServerOptions
+from typing import TYPE_CHECKING
+
+from . import _lazy, _native
 
 __version__: str = _native.VERSION
 
-__all__ = [
-    "AlreadyExists",
-    "ArrayLike",
-    "AsyncChannel",
-    "AsyncServer",
-    "AsyncStream",
-    "CallOptions",
-    "Cancelled",
-    "Channel",
-    "ChannelOptions",
-    "Context",
-    "DeadlineExceeded",
-    "Internal",
-    "InvalidArgument",
-    "Method",
-    "NotFound",
-    "PermissionDenied",
-    "Region",
-    "Reply",
-    "Requests",
-    "ResourceExhausted",
-    "RpcError",
-    "Server",
-    "ServerOptions",
-    "Service",
-    "Stream",
-    "StreamOptions",
-    "Tls",
-    "Unauthenticated",
-    "Unavailable",
-    "Unimplemented",
-    "context",
-    "detached",
-    "freeze",
-    "future",
-    "serve",
-]
+if TYPE_CHECKING:
+    from ._api import *  # noqa: F403
+else:
 
-# Tracebacks and pickles then name the public module, so the private ones can be rearranged.
-for _exported in map(globals().get, __all__):
-    if isinstance(_exported, type) and issubclass(_exported, RpcError):
-        _exported.__module__ = __name__
+    def __getattr__(name: str) -> object:
+        # `from . import _native` asks here first, and must not import everything.
+        if name != "__all__" and (name.startswith("_") or name not in _lazy.load().__all__):
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        value = globals()[name] = getattr(_lazy.load(), name)
+        return value
 
-_fork.prepare()
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_lazy.load().__all__})

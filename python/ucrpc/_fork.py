@@ -1,4 +1,4 @@
-"""Does at import what a fork must not interrupt. `src/fork.rs` says why."""
+"""Does at the package's first use what a fork must not interrupt. `src/fork.rs` says why."""
 
 import contextlib
 import types
