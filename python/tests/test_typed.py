@@ -176,6 +176,8 @@ def test_mistakes_name_their_place(channel: Any) -> None:
         channel.bind(lie)(Tree(None, []))
     with pytest.raises(TypeError, match="nothing is pickled"):
         channel.bind(lie)(object())
+    with pytest.raises(TypeError, match="UserString cannot travel"):
+        channel.bind(lie)(collections.UserString("a"))
 
 
 def test_references_to_one_array_cannot_take_much_memory(channel: Any) -> None:

@@ -14,6 +14,8 @@ import msgspec
 from . import _native
 from ._layout import Malformed
 
+_IMMUTABLE = frozenset([str, bytes, int, float, bool, type(None)])
+
 
 class Reader:
     """Knows one class. `are_alike` compares two values of an attribute."""
@@ -72,7 +74,7 @@ class Reader:
 
     def _rebuild(self, fields: dict[str, Any]) -> Any:
         """Does what the receiver will do. It works on copies, because `__post_init__` may change a field in place."""
-        fields = copy.deepcopy(fields)
+        fields = {name: it if type(it) in _IMMUTABLE else copy.deepcopy(it) for name, it in fields.items()}
         if issubclass(self._kind, msgspec.Struct):
             return self._kind(**fields)
 

@@ -5,6 +5,7 @@ annotations choose the classes. Neither torch nor pydantic is imported unless th
 """
 
 import array
+import collections
 import dataclasses
 import enum
 import functools
@@ -34,6 +35,8 @@ from ._unset import NOTHING, Unset
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
 _UNCHANGED = (*_BYTES, np.ndarray, OnDevice)
+# Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
+_NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
 
 # NumPy's scalars, and the types of Python that they travel as.
 _NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}
@@ -97,8 +100,8 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
         return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
     if issubclass(kind, Mapping):
         return dict
-    is_buffer = issubclass(kind, str | bytes | bytearray | array.array) or hasattr(kind, "__dlpack__")
-    return list if issubclass(kind, Sequence | Set) and not is_buffer else _to_builtins
+    is_whole = issubclass(kind, _NO_CONTAINERS) or hasattr(kind, "__dlpack__")
+    return list if issubclass(kind, Sequence | Set) and not is_whole else _to_builtins
 
 
 def _to_builtins(value: Any) -> Any:
