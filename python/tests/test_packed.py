@@ -18,7 +18,7 @@ from test_pydantic import Remote, models, outline
 from test_typed import SEEDED
 
 import ucrpc
-from ucrpc import _errors, _json, _native, _unset, _values
+from ucrpc import _errors, _json, _layout, _native, _unset, _values
 from ucrpc._layout import Malformed
 from ucrpc._models import restorer_of
 
@@ -147,8 +147,10 @@ def test_into_receives_the_short_bytes_of_an_argument_and_of_a_result() -> None:
 def test_a_reader_of_plain_json_refuses_packed_values_and_the_caller_learns_why() -> None:
     with pytest.raises(ValueError) as caught:
         json.loads(encode([0.5] * 64, True)[0].decode())
-    error = _errors.from_status(_errors.BAD_REQUEST, f"the message is not valid JSON: {caught.value}", [], False)
-    assert "upgrade it to ucrpc 0.2" in error.message
+    with pytest.raises(Malformed) as in_pieces:
+        _layout.parse(encode(["\n"] * 64, True)[0].split(b"\n")[1].decode())
+    for text in (f"the message is not valid JSON: {caught.value}", str(in_pieces.value)):
+        assert "upgrade it to ucrpc 0.2" in _errors.from_status(_errors.BAD_REQUEST, text, [], False).message
 
 
 @MANY

@@ -12,6 +12,8 @@ INTERNAL = 2001
 
 # What a server of release 0.1 answers to a message with packed values.
 _OLD_SERVER = "the message is not valid JSON: 'utf-8' codec can't decode byte 0xff in position 0:"
+# In a call in pieces, such a server takes a newline among the packed values for the start of the description.
+_OLD_SERVER_IN_PIECES = "the description of the arrays is no JSON list"
 
 
 class RpcError(Exception):
@@ -131,6 +133,8 @@ def from_status(code: int, message: str, metadata: _metadata.Entries, did_not_ru
         message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
     if code == BAD_REQUEST and message.startswith(_OLD_SERVER):
         message = "the server cannot read this call's packed values: upgrade it to ucrpc 0.2"
+    elif code == BAD_REQUEST and message == _OLD_SERVER_IN_PIECES:
+        message += ": if the server has ucrpc 0.1, which cannot read packed values, upgrade it to ucrpc 0.2"
     error = _BY_CODE.get(code, RpcError)(message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
     return error
