@@ -192,6 +192,7 @@ class Service(Servable):
         - A client's call without a context may come from the handler's thread pool. Unless it is on the main thread,
           it waits for a running handler for 1 s or half of the time left, and then shares its memory, with a warning.
           From then on, such calls do not wait for this method's handlers, but still for their transfers.
+        - `bytes` of less than 4 KiB inside an argument travel in the message, so `into` cannot name them.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
         - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
           one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.
