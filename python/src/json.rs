@@ -2,6 +2,7 @@
 
 pub(crate) mod encode;
 pub(crate) mod fields;
+pub(crate) mod format;
 pub(crate) mod lists;
 pub(crate) mod marks;
 pub(crate) mod packed;

@@ -13,7 +13,7 @@ use ucrpc::{Bytes, raw::wire::Segments};
 
 use crate::{
     errors::invalid,
-    json::packed,
+    json::format,
     layout,
     lock::lock,
     memory::{
@@ -84,9 +84,9 @@ impl Pieces {
 
     /// The length of the first line, whose packed values may contain newlines.
     fn message_len(&self) -> usize {
-        let mut header = [0; packed::HEADER];
+        let mut header = [0; format::HEADER];
         header.iter_mut().zip(self.0.iter().flatten()).for_each(|(target, byte)| *target = *byte);
-        self.line_len(packed::text_offset(&header))
+        self.line_len(format::text_offset(&header))
     }
 
     /// Copies the last bytes, which must exist.

@@ -19,9 +19,9 @@ use pyo3::{
 
 use super::{
     fields::Fields,
+    format::{ARRAY, BYTES},
     lists,
     packed::{Packer, join},
-    references::{ARRAY, BYTES},
     scalars::{exactly, write_number_or_constant, write_string},
     unset::UnsetField,
 };

@@ -8,7 +8,7 @@ use pyo3::{
     types::{PyBytes, PyDict, PyList, PyString},
 };
 
-use super::{packed::text_start, scalars::exactly};
+use super::{format::text_start, scalars::exactly};
 use crate::callback;
 
 /// The end of a marked key. No string of JSON has a bare tab, so this occurs only there.

@@ -8,14 +8,12 @@ use pyo3::{
     types::{PyBytes, PyFloat, PyInt, PyList, PyString},
 };
 
-use super::{lists, references::BYTES, scalars::exactly};
+use super::{
+    format::{BYTES, HEADER, START, text_start},
+    lists,
+    scalars::exactly,
+};
 use crate::errors::invalid;
-
-/// The first byte of a message with packed values. No text in UTF-8 has it, so a reader of plain JSON fails at once.
-const START: u8 = 0xff;
-
-/// The length of `START` and of the `u64` after it, which counts the bytes of the packed values.
-pub(crate) const HEADER: usize = 9;
 
 /// A list with fewer items is not packed, because the reference would cost much of what that saves.
 const LONG_LIST: usize = 64;
@@ -120,23 +118,6 @@ fn append_item(data: &mut Vec<u8>, item: &[u8]) -> Option<()> {
     data.extend_from_slice(&u32::try_from(item.len()).ok()?.to_le_bytes());
     data.extend_from_slice(item);
     Some(())
-}
-
-/// Where the JSON begins in a message that begins with `header`. The result may lie beyond the end of a malformed message.
-pub(crate) fn text_offset(header: &[u8]) -> usize {
-    match header.split_first() {
-        Some((&START, rest)) => rest
-            .first_chunk()
-            .and_then(|len| usize::try_from(u64::from_le_bytes(*len)).ok())
-            .map_or(usize::MAX, |len| len.saturating_add(HEADER)),
-        _ => 0,
-    }
-}
-
-/// Where the JSON of a message begins. A message that ends within its packed values has none, so this is its length.
-#[pyfunction]
-pub(crate) fn text_start(message: &[u8]) -> usize {
-    text_offset(message).min(message.len())
 }
 
 /// The packed values of a message that has arrived.

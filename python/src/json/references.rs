@@ -8,11 +8,12 @@ use pyo3::{
     types::{PyDict, PyList, PyString},
 };
 
-use super::{packed::Unpacker, scalars::exactly};
+use super::{
+    format::{ARRAY, BYTES},
+    packed::Unpacker,
+    scalars::exactly,
+};
 use crate::errors::invalid;
-
-pub(super) const ARRAY: &str = "$array";
-pub(super) const BYTES: &str = "$bytes";
 
 struct Resolver<'a, 'py> {
     packed: Unpacker<'a>,

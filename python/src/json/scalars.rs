@@ -8,7 +8,7 @@ use pyo3::{
     types::{PyBool, PyFloat, PyInt, PyString},
 };
 
-use super::packed::text_start;
+use super::format::text_start;
 
 /// A float holds every integer that has fewer digits.
 const LONG_INTEGER: usize = 16;
