@@ -40,6 +40,7 @@ class Context(Received):
         "_held",
         "_is_in_pieces",
         "_is_plain",
+        "_reads_packed",
         "_request",
         "_response",
         "_result",
@@ -76,6 +77,7 @@ class Context(Received):
         self._result: dict[str, Array] | None = None
         self._sender: _native.Sender | None = None
         self._is_in_pieces = False
+        self._reads_packed = False
         self._claim: _native.Claim | None = None
         self._has_written = False
         self._written: list[Array] | None = None

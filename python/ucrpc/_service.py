@@ -58,15 +58,17 @@ class Method(Generic[P, R_co]):
             arguments = self._signature.arguments(message, cx._read_arrays())
         except Malformed as error:
             raise bad_request(str(error)) from None
+        cx._reads_packed = message.startswith(_json.READS_PACKED)
         function: Callable[..., Any] = self._function
         return function(**arguments)
 
     def _encode(self, result: Any, cx: Context) -> bytes:
-        message, cx._result = self._signature.encode_result(result)
+        message, cx._result = self._signature.encode_result(result, cx._reads_packed)
         return message
 
     def _encode_item(self, item: Any, cx: Context) -> Any:
-        return _json.to_item(*self._signature.encode_result(item))
+        message, arrays = self._signature.encode_result(item, cx._reads_packed)
+        return _json.to_item(message, arrays) if arrays else message
 
 
 def public_methods(kind: type) -> list[str]:
@@ -87,7 +89,9 @@ class Service(Servable):
 
     Arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
 
-    - An integer becomes a `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
+    - An integer becomes an equal `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
+    - If a dataclass has attributes that are neither fields nor cached properties, its sender runs `__post_init__` on a
+      deep copy of the fields, and refuses the value unless that restores them.
     - A `NamedTuple` travels by position, so both sides need its fields in the same order.
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
     - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
@@ -188,6 +192,7 @@ class Service(Servable):
         - A client's call without a context may come from the handler's thread pool. Unless it is on the main thread,
           it waits for a running handler for 1 s or half of the time left, and then shares its memory, with a warning.
           From then on, such calls do not wait for this method's handlers, but still for their transfers.
+        - `bytes` of less than 4 KiB inside an argument travel in the message, so `into` cannot name them.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
         - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
           one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.

@@ -5,14 +5,18 @@ annotations choose the classes. Neither torch nor pydantic is imported unless th
 """
 
 import array
+import collections
+import dataclasses
+import enum
 import functools
 import inspect
 import mmap
+import operator
 import pathlib
 import sys
 import types
 import typing
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from typing import Any
 
 import msgspec
@@ -24,12 +28,15 @@ from ._device import OnDevice
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
+from ._records import Reader
 from ._shapes import is_model
 from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
 _UNCHANGED = (*_BYTES, np.ndarray, OnDevice)
+# Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
+_NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
 
 # NumPy's scalars, and the types of Python that they travel as.
 _NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}
@@ -65,19 +72,57 @@ def scalar_type(hint: Any) -> type | None:
 
 def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
     """The JSON, and the arrays that it refers to."""
-    return _unset.mark(*_native.encode(value, simplify, key_text))
-
-
-def simplify(value: Any) -> Any:
-    """For `_native.encode`: the value in JSON's types, with `bytes` and arrays."""
-    if isinstance(value, np.ndarray | memoryview) or is_tensor(type(value)):
-        return _arrays.to_array(value)
-    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+    return _native.encode(value, simplifier, key_text)[:2]
 
 
 def key_text(key: Any) -> str:
     """For `_native.encode`."""
-    return _json.key_text(next(iter(simplify({key: None}))))
+    return _json.key_text(next(iter(_to_builtins({key: None}))))
+
+
+@functools.lru_cache(maxsize=1024)
+def simplifier(kind: Any) -> Callable[[Any], Any]:
+    """For `_native.encode`: what turns an instance into one of JSON's types, `bytes` or an array. Its members stay.
+
+    msgspec gets no containers, because it would silently merge keys and drop attributes inside them.
+    """
+    if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
+        return _arrays.to_array
+    if issubclass(kind, enum.Enum):
+        return operator.attrgetter("value")
+    if issubclass(kind, msgspec.Struct):
+        return Reader(kind, _are_alike).struct
+    if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
+        return Reader(kind, _are_alike).fields
+    if is_model(kind):
+        return _dumper(kind)
+    if hasattr(kind, "__attrs_attrs__"):
+        return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
+    if issubclass(kind, Mapping):
+        return dict
+    is_whole = issubclass(kind, _NO_CONTAINERS) or hasattr(kind, "__dlpack__")
+    return list if issubclass(kind, Sequence | Set) and not is_whole else _to_builtins
+
+
+def _to_builtins(value: Any) -> Any:
+    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+
+
+def _dumper(kind: Any) -> Callable[[Any], Any]:
+    """Calls the serializer directly unless the class overrides `model_dump`, which would double the time."""
+    overrides = kind.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
+
+    def dump(model: Any) -> Any:
+        to_python = kind.model_dump if overrides else kind.__pydantic_serializer__.to_python
+        dumped = to_python(model, by_alias=False, round_trip=True)
+        _native.note_unset(model, dumped, _OPENER)
+        return dumped
+
+    return dump
+
+
+# With `simplifier`, the dataclasses inside a model are checked for attributes that its dump has lost.
+_OPENER = _unset.opener(lambda value: simplifier(value.__class__)(value))
 
 
 def _simplify(value: Any) -> Any:
@@ -85,23 +130,64 @@ def _simplify(value: Any) -> Any:
         return value.item()
     if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
         return _arrays.to_array(value)
-    if is_model(type(value)):
-        dumped = value.model_dump(by_alias=False, round_trip=True)
-        _unset.note(value, dumped)
-        return dumped
     if isinstance(value, pathlib.PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
 
     for scalar in _SCALARS:
         if isinstance(value, scalar):
             return scalar(value)
-    if isinstance(value, Mapping):
-        return dict(value)
-    if isinstance(value, Sequence | Set):
-        return list(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
     raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
+
+
+def _are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
+    """Compares the state of objects that need not have an `__eq__`. Those that hide it, such as locks, are alike."""
+    if are_equal(sent, got):
+        return True
+    if type(sent) is not type(got) or depth == 0:
+        return False
+    if isinstance(sent, list | tuple | dict):
+        ours, theirs = (it.items() if isinstance(it, dict) else it for it in (sent, got))
+        return len(sent) == len(got) and all(_are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
+    if _defines_equality(type(sent)):
+        return have_one_form(sent, got)
+
+    try:
+        states = [it.__reduce_ex__(4)[1:3] for it in (sent, got)]
+    except TypeError:
+        return True
+    return _are_alike(states[0], states[1], depth - 1)
+
+
+def are_equal(sent: Any, got: Any) -> bool:
+    try:
+        return sent is got or (sent == got) is True
+    except (ValueError, TypeError, RuntimeError, ArithmeticError):
+        # Arrays inside have no truth value.
+        return False
+
+
+def have_one_form(sent: Any, got: Any) -> bool:
+    """This holds for NaN and for arrays, and for a default such as a string in a field of paths."""
+    try:
+        forms = [encode(it) for it in (sent, got)]
+    except (TypeError, ValueError):
+        # Only the model's own serializers know this class, and it may not compare by value.
+        return type(sent) is type(got) and not _defines_equality(type(sent))
+    ours, theirs = (
+        (message, [(it.dtype, it.shape, _content(it)) for it in arrays.values()]) for message, arrays in forms
+    )
+    return ours == theirs
+
+
+def _defines_equality(kind: type) -> bool:
+    return any("__eq__" in vars(it) for it in kind.__mro__[:-1])
+
+
+def _content(array: Array) -> bytes | None:
+    """Tensors on a device are compared only by their forms, because reading one would block."""
+    return array.tobytes() if hasattr(array, "tobytes") else None
 
 
 class Converter:
@@ -131,23 +217,38 @@ class Converter:
         is_array = isinstance(parts[0], kinds.CustomType) and parts[0].cls is np.ndarray
         self._ready = np.ndarray if is_array else hint if hint in _SCALARS else None
         self._elements = scalar_type(hint) if is_array else None
-        # Neither do lists whose items all have this type.
-        self._items = next((it for it in _SCALARS if hint == types.GenericAlias(list, it)), None)
+        # Neither do lists whose innermost items all have this type.
+        self._items, self._depth = _innermost(hint)
+        # pydantic validates a whole list of these models in one call.
+        items = typing.get_args(hint) if typing.get_origin(hint) in (list, Sequence) else ()
+        self._model = items[0] if items and is_model(items[0]) else None
 
     def convert(self, plain: Any, unset: Unset) -> Any:
         """Raises `Malformed` if the value does not fit."""
         if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
             return plain
-        if self._items is not None and type(plain) is list and _native.is_list_of(plain, self._items):
+        if self._items is not None and _native.is_list_of(plain, self._items, self._depth):
             return plain
 
         try:
+            if self._model is not None and type(plain) is list and not _fields_with_tensors(self._model):
+                return restorer_of(self._model).restore_list(plain, unset)
             return _convert(plain, self.hint, unset)
         except IndexError:
             # msgspec takes an array for a mapping, and looks up fields in it.
             raise Malformed("Expected `object`, got an array") from None
         except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
             raise Malformed(str(error)) from None
+
+
+def _innermost(hint: Any) -> tuple[type | None, int]:
+    """For an annotation such as `list[list[int]]`, the type that needs no conversion, and the number of lists."""
+    depth = 0
+    while typing.get_origin(hint) is list and typing.get_args(hint):
+        [hint] = typing.get_args(hint)
+        depth += 1
+    kind = dict if hint == dict[str, Any] else hint
+    return kind if depth and kind in (*_SCALARS, dict) else None, depth
 
 
 def _parts(part: Any, seen: set[int]) -> Iterator[Any]:
@@ -194,7 +295,10 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
         return kind(plain)
     if kind in _NUMBERS:
         with np.errstate(over="raise"):
-            return kind(_convert(plain, _NUMBERS[kind]))
+            number = kind(_convert(plain, _NUMBERS[kind]))
+        if number.item() != plain and not np.isnan(number):
+            raise ValueError(f"a {kind.__name__} cannot hold this number: send np.{kind.__name__}(number)")
+        return number
     if not isinstance(plain, np.ndarray):
         return plain
 
