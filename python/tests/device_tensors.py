@@ -184,6 +184,33 @@ def test_all_forms_travel_both_ways(served):
     assert holds(remote.echo(Sample(full(3)), Batch(rows=[full(4)], step=1)).logits, 7)
 
 
+@dataclasses.dataclass
+class Scaled:
+    values: torch.Tensor
+    step: str
+
+    def __post_init__(self):
+        if self.step == "in place":
+            self.values *= 2
+        elif self.step == "anew":
+            self.values = self.values * 2
+
+
+def test_a_post_init_must_keep_a_tensor():
+    service = ucrpc.Service("test.Scales")
+
+    @service.method
+    def first(value: Scaled) -> float:
+        return value.values[0].item()
+
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server, ucrpc.Channel(server.address, timeout=60) as channel:
+        assert channel.bind(first)(Scaled(full(1), "none")) == 1
+        for step in ("in place", "anew"):
+            with pytest.raises(ucrpc.InvalidArgument, match=r"changes Scaled\.values"):
+                channel.bind(first)(sent := Scaled(full(1), step))
+            assert holds(sent.values, 2)
+
+
 def test_a_send_sees_what_its_stream_has_queued(served):
     engine, _, remote = served
     tensor = full(1, LAST)

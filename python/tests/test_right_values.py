@@ -19,6 +19,7 @@ from test_pydantic import Remote
 from test_typed import Level
 
 import ucrpc
+from ucrpc._dtypes import Array
 
 T = TypeVar("T")
 ODD = 2**53 + 1
@@ -156,9 +157,107 @@ def test_derived_attributes_are_derived_again() -> None:
         assert (got.text, got.lengths.tolist(), got.uses) == ("a b", [1, 1], 0)
 
         sent.words.reverse()
-        with contextlib.suppress(ucrpc.InvalidArgument):
+        with pytest.raises(ucrpc.InvalidArgument, match=r"changes Prompt\.words"):
             remote.echo(sent)
         assert sent.words == ["b", "a"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Timer:
+    ms: int = dataclasses.field(compare=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "ms", self.ms * 1000)
+
+
+@dataclasses.dataclass
+class Trail:
+    steps: Any
+
+    def __post_init__(self) -> None:
+        self.steps.append("made")
+
+
+class Image(msgspec.Struct):
+    pixels: Array
+
+    def __post_init__(self) -> None:
+        self.pixels /= 2
+
+
+class Journey(pydantic.BaseModel):
+    trail: Trail
+
+
+@dataclasses.dataclass
+class User:
+    name: str
+    weight: float = 1
+    scores: Array | None = None
+    groups: frozenset[int] = frozenset()
+    note: Any = None
+
+    def __post_init__(self) -> None:
+        self.name = self.name.lower()
+        if self.scores is not None:
+            np.clip(self.scores, 0, 1, out=self.scores)
+
+
+@dataclasses.dataclass
+class Checkpoint:
+    author: User
+    state: dict[str, Array]
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "field"),
+    [
+        (Timer, Timer(1), "Timer.ms"),
+        (dict[str, list[Timer | None]], {"a": [None, Timer(0), Timer(1)]}, "Timer.ms"),
+        (frozenset[Timer], frozenset([Timer(1)]), "Timer.ms"),
+        (list[Timer], collections.deque([Timer(1)]), "Timer.ms"),
+        (Box[Timer], Box(Timer(1)), "Timer.ms"),
+        (Trail, Trail([]), "Trail.steps"),
+        (Journey, Journey(trail=Trail([])), "Trail.steps"),
+        (Image, Image(np.ones(100_000)), "Image.pixels"),
+        (User, with_attributes(User("a"), name="A"), "User.name"),
+    ],
+)
+def test_a_post_init_that_changes_a_field_fails_the_call(hint: Any, sent: Any, field: str) -> None:
+    before = repr(sent)
+    with Remote(hint) as remote:
+        with pytest.raises(ucrpc.InvalidArgument, match=f"changes {field}: make it keep"):
+            remote.echo(sent)
+        with pytest.raises(ucrpc.InvalidArgument, match="__post_init__"):
+            remote.channel.bind("test.Models/echo")(value=sent)
+        assert not remote.got
+
+        remote.got.append(sent)
+        with pytest.raises(ucrpc.Internal, match=f"changes {field}"):
+            remote.give()
+    assert repr(sent) == before
+
+
+def test_a_post_init_that_keeps_its_own_values_passes() -> None:
+    sent = User("Ada", 2, np.array([np.nan, 2]), frozenset([8, 0, 16]), (Timer(1), {3}, float("nan")))
+    with Remote(User) as remote:
+        got = remote.echo(sent)
+        assert (got.name, got.weight, got.scores[1], got.groups) == ("ada", 2, 1, sent.groups)
+        assert got.note[:2] == [{"ms": 1000}, [3]]
+        assert remote.channel.bind("test.Models/echo")(value=User("Ada"))["name"] == "ada"
+        assert remote.channel.bind("test.Models/echo")(value={"name": "Ada"})["name"] == "ada"
+
+    with Remote(Any) as remote:
+        assert remote.echo(Timer(1)) == remote.channel.bind("test.Models/echo")(value=Timer(1)) == {"ms": 1000}
+
+
+def test_arrays_beside_a_post_init_arrive() -> None:
+    sent = Checkpoint(User("Ada", scores=np.ones(3)), {"w": np.ones(1 << 20)})
+    with Remote(list[User]) as remote:
+        assert remote.echo(collections.UserList([sent.author]))[0].scores.all()
+    with Remote(Checkpoint) as remote:
+        got = remote.echo(sent)
+        assert got.state["w"].all() and got.author.scores.all()
 
 
 @pytest.mark.usefixtures("size")

@@ -261,7 +261,7 @@ class _Slot:
     def audit(self) -> Audit:
         """It is made at the first call, because a model may refer to classes that are defined after the method."""
         if self._audit is None:
-            audit = self._audit = Audit(self.converter.hint, self.what, self._is_argument)
+            audit = self._audit = Audit(self.converter, self.what, self._is_argument)
             self.watches_sending, self.watches_receiving = audit.watches_sending, audit.watches_receiving
         return self._audit
 

@@ -68,6 +68,11 @@ def packed_copy(array: Array) -> Array:
     return array.copy() if isinstance(array, OnDevice) else array.astype(wire_dtype(array), order="C")
 
 
+def address(array: Array) -> int:
+    """The address of the element whose indices are all zero."""
+    return array.address if isinstance(array, OnDevice) else array.ctypes.data
+
+
 def _owner(array: Array) -> object:
     owner: Any = array
     while True:

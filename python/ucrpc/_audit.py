@@ -23,8 +23,9 @@ from . import _device, _json, _native, _unset, _values
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
+from ._rehearsal import Rehearsal, changes, changes_as_own_class
 from ._shapes import COLLECTIONS, Search, Shape, is_model, shape_of
-from ._values import are_equal, have_one_form
+from ._values import Converter, are_equal, have_one_form
 
 # What JSON makes of keys that are numbers, dates, UUIDs or constants. The values of other messages are not searched.
 _OTHER_KEY = re.compile(rb'"(?:(?:[-0-9]|[0-9a-f]{8}-)[^"]*+|true|false|null|Infinity)":')
@@ -50,9 +51,10 @@ class Audit:
     A result may have unknown fields, which its caller cannot miss. Ignoring one in an argument would change the call.
     """
 
-    def __init__(self, hint: Any, what: str, is_argument: bool):
+    def __init__(self, converter: Converter, what: str, is_argument: bool):
         self._what = what
-        root = shape_of(hint)
+        root = shape_of(converter.hint)
+        self._rehearsal = Rehearsal(converter) if converter.has_post_init else None
         self._models = Search(root, lambda it: is_model(it.kind) and restorer_of(it.kind).may_change, False) or None
         self._checks: dict[Shape, Callable[[Any], object]] = {}
         self._constrained = Search(root, self._add_check, False) or None
@@ -62,7 +64,7 @@ class Audit:
         self._floats = Search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar)) or None
         self._parsed_keys = Search(root, lambda it: it.keys and it.keys.kind not in (Any, str)) or None
 
-        self.watches_sending = bool(self._models or self._text_keys or self._lossy)
+        self.watches_sending = bool(self._models or self._text_keys or self._lossy or self._rehearsal)
         self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
     def sending(self, value: Any, may_lose_keys: bool) -> None:
@@ -77,10 +79,13 @@ class Audit:
         if self._text_keys and may_lose_keys:
             self._refuse(_lost_keys(self._dictionaries(value)))
 
+        if self._rehearsal:
+            self._refuse(self._rehearsal.change_in(value))
+
     def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
         """Raises `Malformed` if what `encode_by_name` has found in an argument matters under this annotation."""
-        if has_changing_model and self._models:
-            self._refuse("a union or a validator changes its model, and a proxy or a bound method names the field")
+        if has_changing_model and (self._models or self._rehearsal):
+            self._refuse("a union, a validator or __post_init__ changes it, and a proxy or a bound method says where")
         if has_other_keys and self._text_keys:
             keys = itertools.chain.from_iterable(self._dictionaries(plain))
             if any(_OTHER_KEY.match(f'"{it}":'.encode(errors="replace")) for it in keys):
@@ -180,12 +185,13 @@ def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
     models = []
     for name, value in arguments.items():
         parts = list(_everything_in([value]))
-        outermost = [it for it in _everything_in([value], enters_models=False) if is_model(type(it))]
+        outside = list(_everything_in([value], enters_models=False))
+        outermost = [it for it in outside if is_model(type(it))]
         if lost := _lost_zone(parts) or next(filter(None, map(_lost_inside, outermost)), None):
             raise Malformed(f"the argument {name!r} would not arrive as it is: {lost}")
 
         keys.append(_lost_keys(it for it in parts if isinstance(it, Mapping)))
-        models.append(any(map(_changes_itself, outermost)))
+        models.append(any(map(_changes_itself, outermost)) or changes_as_own_class(outside))
 
     if any(keys) or any(models):
         message += b"".join(_ROW + b"".join(_CHANGES if it else _STAYS for it in row) for row in (keys, models))
@@ -198,7 +204,7 @@ def _changes_itself(model: Any) -> bool:
 
 
 def flags_in(message: bytes) -> dict[str, tuple[bool, bool]]:
-    """For each argument, whether `encode_by_name` has found keys that are no strings, and a model that would change."""
+    """For each argument, whether `encode_by_name` has found keys that are no strings, and a value that would change."""
     rows = message[len(message.rstrip(_ROW + _CHANGES + _STAYS)) :].split(_ROW)[1:]
     if not rows:
         return {}
@@ -376,17 +382,17 @@ def _change_in(model: Any, kind: Any) -> str | None:
     """Does what the receiver will do, and compares."""
     restorer = restorer_of(kind)
     message, arrays = _values.encode(model)
-    if restorer.runs_code:
-        # A validator may change an array in place.
-        arrays = {name: it.copy() for name, it in arrays.items()}
+    # A validator may change an array in place.
+    copies = {name: _device.unwrap(it.copy() if restorer.runs_code else it) for name, it in arrays.items()}
 
     try:
-        plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
+        plain = _json.decode(message, copies)
         restored = _values.restore_model(kind, plain, _unset.find(message, plain))
     except Exception:
         # The receiver decides whether it is valid there, and gives the reason.
         return None
-    return _difference(restorer.shape, model, restored, kind.__name__)
+    difference = _difference(restorer.shape, model, restored, kind.__name__)
+    return (next(changes(model, restored, arrays, copies), None) if restorer.has_hook else None) or difference
 
 
 def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:

@@ -8,6 +8,9 @@ import numpy as np
 from . import _arrays, _device
 from ._dtypes import Array
 
+# Arrays are compared in parts of this many bytes, whose copies stay in the processor's cache.
+_COMPARED = 64 << 10
+
 
 class Part:
     """A view of an array on the host. If its memory is not its form on the wire, the bytes pass through a copy."""
@@ -94,6 +97,12 @@ def _split(view: Any, most: int) -> Iterator[Any]:
     else:
         yield from _split(view[: len(view) // 2], most)
         yield from _split(view[len(view) // 2 :], most)
+
+
+def have_same_bytes(ours: Array, theirs: Array) -> bool:
+    """Compares the forms on the wire of two arrays on the host that have the same shape and type of elements."""
+    pairs = zip(_split(ours, _COMPARED), _split(theirs, _COMPARED), strict=True)
+    return all(_arrays.packed(a).tobytes() == _arrays.packed(b).tobytes() for a, b in pairs)
 
 
 def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:

@@ -48,8 +48,9 @@ class Restorer:
         # A dictionary may use aliases, unless one is also the name of another field.
         self._accepts_aliases = self._needs_aliases or not any(crossed)
 
-        has_hook = any(isinstance(it.get("post_init"), str | bool) and it["post_init"] for it in nodes)
-        self.runs_code = has_init or has_hook or any(it.startswith("function-") for it in kinds)
+        self.has_hook = any(isinstance(it.get("post_init"), str | bool) and it["post_init"] for it in nodes)
+        """A class has `__post_init__`, `model_post_init` or private attributes."""
+        self.runs_code = has_init or self.has_hook or any(it.startswith("function-") for it in kinds)
         """Validators or serializers see the values."""
 
         edits_text = any(it.get(key) is True for it in nodes for key in _EDITS_OF_TEXT)

@@ -90,8 +90,9 @@ class Service(Servable):
     Arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
 
     - An integer becomes an equal `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
-    - If a dataclass has attributes that are neither fields nor cached properties, its sender runs `__post_init__` on a
-      deep copy of the fields, and refuses the value unless that restores them.
+    - The sender of a dataclass or a struct runs its `__post_init__` on a copy, which includes its arrays. It refuses
+      the value if that changes a field, or does not restore an attribute that is neither a field nor a cached property.
+      This cannot show a change that happens only in the receiver's process, such as `self.pid = os.getpid()`.
     - A `NamedTuple` travels by position, so both sides need its fields in the same order.
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
     - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In

@@ -28,6 +28,11 @@ def is_root_model(kind: Any) -> bool:
     return is_model(kind) and kind.__pydantic_root_model__
 
 
+def has_post_init(kind: Any) -> bool:
+    """Returns true for a class with a hook that msgspec calls after it has set the fields."""
+    return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
+
+
 @dataclasses.dataclass(eq=False)
 class Shape:
     """One annotation. Its parts are `options`, `fields`, `positions` or `items`, and may lead back to it."""

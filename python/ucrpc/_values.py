@@ -24,12 +24,13 @@ import msgspec.inspect as kinds
 import numpy as np
 
 from . import _arrays, _dlpack, _dtypes, _json, _native, _unset
+from ._cursor import have_same_bytes
 from ._device import OnDevice
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
 from ._records import Reader
-from ._shapes import is_model
+from ._shapes import has_post_init, is_model
 from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
@@ -175,19 +176,19 @@ def have_one_form(sent: Any, got: Any) -> bool:
     except (TypeError, ValueError):
         # Only the model's own serializers know this class, and it may not compare by value.
         return type(sent) is type(got) and not _defines_equality(type(sent))
-    ours, theirs = (
-        (message, [(it.dtype, it.shape, _content(it)) for it in arrays.values()]) for message, arrays in forms
-    )
-    return ours == theirs
+    (message, ours), (other_message, theirs) = forms
+    return message == other_message and all(map(_have_one_content, ours.values(), theirs.values()))
 
 
 def _defines_equality(kind: type) -> bool:
     return any("__eq__" in vars(it) for it in kind.__mro__[:-1])
 
 
-def _content(array: Array) -> bytes | None:
+def _have_one_content(ours: Array, theirs: Array) -> bool:
     """Tensors on a device are compared only by their forms, because reading one would block."""
-    return array.tobytes() if hasattr(array, "tobytes") else None
+    if (ours.dtype, ours.shape) != (theirs.dtype, theirs.shape):
+        return False
+    return isinstance(ours, OnDevice) or isinstance(theirs, OnDevice) or have_same_bytes(ours, theirs)
 
 
 class Converter:
@@ -211,6 +212,8 @@ class Converter:
         """Each reference to an array may become a copy of it."""
         self.runs_code = self.has_models or any(isinstance(it, kinds.DataclassType | kinds.StructType) for it in parts)
         """A validator or a `__post_init__` may see the values."""
+        classes = (it.cls for it in parts if isinstance(it, kinds.DataclassType | kinds.StructType))
+        self.has_post_init = any(has_post_init(typing.get_origin(it) or it) for it in classes)
         self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
 
         # Values of this type need no conversion, unless they are arrays with other elements.
