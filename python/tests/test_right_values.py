@@ -6,6 +6,7 @@ import dataclasses
 import functools
 import random
 import threading
+import time
 import uuid
 from collections.abc import Iterator
 from typing import Any, Generic, TypeVar
@@ -258,6 +259,53 @@ def test_arrays_beside_a_post_init_arrive() -> None:
     with Remote(Checkpoint) as remote:
         got = remote.echo(sent)
         assert got.state["w"].all() and got.author.scores.all()
+
+
+class Job(pydantic.BaseModel):
+    name: str
+    _tenant: str | None = None
+    _owner: str = pydantic.PrivateAttr()
+    _length: int = 0
+    _serial: uuid.UUID = ID
+    _seen: list[str] = pydantic.PrivateAttr()
+    _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
+    _cache: dict[str, int] = pydantic.PrivateAttr(default_factory=dict)
+    _made: float = pydantic.PrivateAttr(default_factory=time.time)
+
+    def model_post_init(self, context: Any) -> None:
+        self._length = len(self.name)
+        self._serial = uuid.uuid4()
+        self._seen = []
+
+
+class Queue(pydantic.BaseModel):
+    jobs: dict[str, list[Job]]
+
+
+@pytest.mark.parametrize(("name", "other"), [("_tenant", "a"), ("_owner", "a"), ("_length", 7)])
+def test_a_private_attribute_that_would_be_lost_fails_the_call(name: str, other: Any) -> None:
+    job = with_attributes(Job(name="a"), **{name: other})
+    for hint, sent in [(Job, job), (Queue, Queue(jobs={"a": [Job(name="b"), job]}))]:
+        with Remote(hint) as remote:
+            with pytest.raises(ucrpc.InvalidArgument, match=f"private attribute '{name}' of Job"):
+                remote.echo(sent)
+            with pytest.raises(ucrpc.InvalidArgument, match="would not arrive as it is"):
+                remote.channel.bind("test.Models/echo")(value=sent)
+            assert not remote.got
+
+            remote.got.append(sent)
+            with pytest.raises(ucrpc.Internal, match=f"private attribute '{name}' of Job"):
+                remote.give()
+
+
+def test_private_caches_locks_and_fresh_values_are_made_again() -> None:
+    sent = Job(name="abc")
+    sent._cache["a"] = 1
+    sent._seen.append("a")
+    with Remote(Job) as remote, sent._lock:
+        got = remote.echo(sent)
+        assert (got._length, got._cache, got._seen, got._lock.locked()) == (3, {}, [], False)
+        assert remote.channel.bind("test.Models/echo")(value=sent) == {"name": "abc"}
 
 
 @pytest.mark.usefixtures("size")

@@ -23,7 +23,7 @@ from . import _device, _json, _native, _unset, _values
 from ._dtypes import Array
 from ._layout import Malformed
 from ._models import restorer_of
-from ._rehearsal import Rehearsal, changes, changes_as_own_class
+from ._rehearsal import Rehearsal, changes, changes_as_own_class, lost_private
 from ._shapes import COLLECTIONS, Search, Shape, is_model, shape_of
 from ._values import Converter, are_equal, have_one_form
 
@@ -85,7 +85,7 @@ class Audit:
     def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
         """Raises `Malformed` if what `encode_by_name` has found in an argument matters under this annotation."""
         if has_changing_model and (self._models or self._rehearsal):
-            self._refuse("a union, a validator or __post_init__ changes it, and a proxy or a bound method says where")
+            self._refuse("a union, a validator, __post_init__ or a private attribute changes it: a proxy says where")
         if has_other_keys and self._text_keys:
             keys = itertools.chain.from_iterable(self._dictionaries(plain))
             if any(_OTHER_KEY.match(f'"{it}":'.encode(errors="replace")) for it in keys):
@@ -385,14 +385,20 @@ def _change_in(model: Any, kind: Any) -> str | None:
     # A validator may change an array in place.
     copies = {name: _device.unwrap(it.copy() if restorer.runs_code else it) for name, it in arrays.items()}
 
-    try:
+    def restore() -> Any:
         plain = _json.decode(message, copies)
-        restored = _values.restore_model(kind, plain, _unset.find(message, plain))
+        return _values.restore_model(kind, plain, _unset.find(message, plain))
+
+    try:
+        restored = restore()
     except Exception:
         # The receiver decides whether it is valid there, and gives the reason.
         return None
+
     difference = _difference(restorer.shape, model, restored, kind.__name__)
-    return (next(changes(model, restored, arrays, copies), None) if restorer.has_hook else None) or difference
+    if not restorer.has_hook:
+        return difference
+    return next(changes(model, restored, arrays, copies), None) or difference or lost_private(model, restored, restore)
 
 
 def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:

@@ -89,31 +89,78 @@ def changes(sent: Any, got: Any, arrays: dict[str, Array], copies: dict[str, Any
         for name, it in copies.items()
         if _device.is_on_device(it) and not (it.is_inference() or it._version)
     }
-    # The third member names the innermost field around the pair that a `__post_init__` can reach.
-    pending: list[tuple[Any, Any, str | None]] = [(sent, got, None)]
-    while pending:
-        sent, got, field = pending.pop()
-        if (type(sent) in _SCALARS and type(got) in _SCALARS and sent == got) or (id(sent), id(got)) in unwritten:
+    for ours, theirs, field in _side_by_side(sent, got):
+        # The fields of a model come as pairs of their own.
+        is_opened = is_model(type(theirs)) and (isinstance(ours, Mapping) or _names_of(ours.__class__))
+        if not field or is_opened or (id(ours), id(theirs)) in unwritten:
             continue
-
-        kind: Any = type(got)
-        if (names := _names_of(kind)) and (isinstance(sent, Mapping) or _names_of(sent.__class__)):
-            # A dictionary is the input of a constructor, so `__post_init__` sees it for the first time.
-            is_repeated = has_post_init(kind) and not isinstance(sent, Mapping)
-            read: Callable[[str, Any], Any] = (
-                sent.get if isinstance(sent, Mapping) else functools.partial(getattr, sent)
-            )
-            for name in names:
-                member = getattr(got, name, None)
-                if (original := read(name, member)) is not member:
-                    pending.append((original, member, f"{kind.__name__}.{name}" if is_repeated else field))
-        elif (pairs := _pairs(sent, got)) is not None:
-            pending += ((ours, theirs, field) for ours, theirs in pairs)
-        elif field and not (are_equal(sent, got) or have_one_form(_on_host(sent), _on_host(got))):
+        if not (are_equal(ours, theirs) or have_one_form(_on_host(ours), _on_host(theirs))):
             yield (
                 f"__post_init__ runs again at the receiver, and changes {field}: make it keep a value that it has "
                 "made, or move that step to a classmethod or a default_factory"
             )
+
+
+def lost_private(sent: Any, got: Any, restore: Callable[[], Any]) -> str | None:
+    """Describes a private attribute of a model in `sent` that has another value in its restored copy `got`.
+
+    `restore` makes a further copy. An attribute that differs between two copies is made afresh, as a random ID is.
+    """
+    lost = set(_other_privates(sent, got))
+    if lost := lost and lost - set(_other_privates(got, restore())):
+        kind, name = min(lost)
+        return f"the private attribute {name!r} of {kind} does not travel: make it a field or a cached_property"
+    return None
+
+
+def _other_privates(sent: Any, got: Any) -> Iterator[tuple[str, str]]:
+    """The class and the name of each private attribute that differs, unless it may be a cache or a lock."""
+    for ours, theirs, _ in _side_by_side(sent, got):
+        if not (is_model(kind := type(theirs)) and isinstance(ours, kind)):
+            continue
+        restored = theirs.__pydantic_private__ or {}
+        for name, it in (ours.__pydantic_private__ or {}).items():
+            if getattr(kind.__private_attributes__.get(name), "default_factory", None):
+                continue
+            if name not in restored or (_is_constant(restored[name]) and not _values.are_alike(it, restored[name])):
+                yield kind.__name__, name
+
+
+def _is_constant(value: Any) -> bool:
+    """Returns false for containers and other objects that a program can fill, which have no hash of their state."""
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return value is None or hash(value) != object.__hash__(value)
+
+
+def _side_by_side(sent: Any, got: Any) -> Iterator[tuple[Any, Any, str | None]]:
+    """Pairs the models in two values, and the innermost parts that may differ.
+
+    Each pair comes with the name of the nearest field around it that a repeated `__post_init__` can reach.
+    """
+    pending: list[tuple[Any, Any, str | None]] = [(sent, got, None)]
+    while pending:
+        sent, got, field = pending.pop()
+        if type(sent) in _SCALARS and type(got) in _SCALARS and sent == got:
+            continue
+
+        kind: Any = type(got)
+        if (names := _names_of(kind)) and (isinstance(sent, Mapping) or _names_of(sent.__class__)):
+            if is_model(kind):
+                yield sent, got, field
+            # A dictionary is the input of a constructor, so `__post_init__` sees it for the first time.
+            is_input = isinstance(sent, Mapping)
+            is_repeated = has_post_init(kind) and not is_input
+            for name in names:
+                member = getattr(got, name, None)
+                if (original := sent.get(name, member) if is_input else getattr(sent, name, member)) is not member:
+                    pending.append((original, member, f"{kind.__name__}.{name}" if is_repeated else field))
+        elif (pairs := _pairs(sent, got)) is not None:
+            pending += ((ours, theirs, field) for ours, theirs in pairs)
+        else:
+            yield sent, got, field
 
 
 def _on_host(value: Any) -> Any:

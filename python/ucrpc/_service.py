@@ -98,7 +98,10 @@ class Service(Servable):
     - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
       a call by name, the sender tries the value's own class, and the server refuses it if it expects such a model.
     - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
-    - Private attributes do not travel, and a `SecretStr` raises `TypeError`.
+    - The receiver makes a model's private attributes anew. The sender refuses one that would be missing there, or get
+      another constant, such as a number, a string or `None`. Those that may be caches or locks are not compared: what
+      a `default_factory` makes, mutable objects, and values that differ each time.
+    - A `SecretStr` raises `TypeError`.
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
       time, these repeats may have 64 MiB in all.

@@ -92,9 +92,9 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
     if issubclass(kind, enum.Enum):
         return operator.attrgetter("value")
     if issubclass(kind, msgspec.Struct):
-        return Reader(kind, _are_alike).struct
+        return Reader(kind, are_alike).struct
     if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
-        return Reader(kind, _are_alike).fields
+        return Reader(kind, are_alike).fields
     if is_model(kind):
         return _dumper(kind)
     if hasattr(kind, "__attrs_attrs__"):
@@ -142,7 +142,7 @@ def _simplify(value: Any) -> Any:
     raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
 
 
-def _are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
+def are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
     """Compares the state of objects that need not have an `__eq__`. Those that hide it, such as locks, are alike."""
     if are_equal(sent, got):
         return True
@@ -150,7 +150,7 @@ def _are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
         return False
     if isinstance(sent, list | tuple | dict):
         ours, theirs = (it.items() if isinstance(it, dict) else it for it in (sent, got))
-        return len(sent) == len(got) and all(_are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
+        return len(sent) == len(got) and all(are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
     if _defines_equality(type(sent)):
         return have_one_form(sent, got)
 
@@ -158,7 +158,7 @@ def _are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
         states = [it.__reduce_ex__(4)[1:3] for it in (sent, got)]
     except TypeError:
         return True
-    return _are_alike(states[0], states[1], depth - 1)
+    return are_alike(states[0], states[1], depth - 1)
 
 
 def are_equal(sent: Any, got: Any) -> bool:
