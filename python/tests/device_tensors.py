@@ -211,6 +211,24 @@ def test_a_post_init_must_keep_a_tensor():
             assert holds(sent.values, 2)
 
 
+@pytest.mark.parametrize("cut", [slice(None), slice(5, None)], ids=["same", "part"])
+def test_ties_in_into_need_equal_values(served, cut):
+    engine, channel, remote = served
+    own = full(0)
+    engine.state = {"a": own, "b": own[cut]}
+    with pytest.raises(ucrpc.InvalidArgument, match="shares memory"):
+        remote.load({"a": full(1), "b": full(2)[cut]})
+    remote.load({"a": full(3), "b": full(3)[cut]})
+    assert holds(own, 3)
+
+    into = {"a": (other := full(0, LAST)), "b": other[cut]}
+    channel.bind(remote.weights, into=into)()
+    assert holds(other, 3)
+    engine.state = {"a": full(1), "b": full(2)[cut]}
+    with pytest.raises(ValueError, match="shares memory"):
+        channel.bind(remote.weights, into=into)()
+
+
 def test_a_send_sees_what_its_stream_has_queued(served):
     engine, _, remote = served
     tensor = full(1, LAST)

@@ -4,11 +4,12 @@ import collections
 import contextlib
 import dataclasses
 import functools
+import itertools
 import random
 import threading
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -20,6 +21,7 @@ from test_pydantic import Remote
 from test_typed import Level
 
 import ucrpc
+from ucrpc import _ties
 from ucrpc._dtypes import Array
 
 T = TypeVar("T")
@@ -344,3 +346,64 @@ def test_a_result_that_cannot_be_encoded_is_not_reported_as_raised(
         ]
         with pytest.raises(ucrpc.Internal, match="the handler has raised TypeError"):
             list(channel.bind(raising)())
+
+
+LAYOUTS: dict[str, Callable[[Array], dict[str, Array]]] = {
+    "same": lambda it: {"a": it, "b": it.view()},
+    "strided": lambda it: {"a": it[:, ::2], "between": it[:, 1::2], "b": it[:, ::2]},
+    "transposed": lambda it: {"a": it, "b": it.T},
+    "part": lambda it: {"a": it, "b": it[1:, 2]},
+    "shifted": lambda it: {"a": it[:-1, :3], "b": it[:0:-1, 2:]},
+}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+@pytest.mark.parametrize("most_whole", [1 << 30, 0], ids=["whole", "pieces"])
+def test_ties_in_into_need_equal_values(layout: str, most_whole: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", most_whole)
+    monkeypatch.setattr("ucrpc._pieces._BATCH", 70_001)
+    values = np.arange(200 * 300.0).reshape(200, 300)
+    values[0, 0] = np.nan
+    tied = LAYOUTS[layout](values)
+    untied = {name: it.copy() for name, it in tied.items()}
+    untied["b"][(-1,) * (untied["b"].ndim - 1) + (0,)] = -1
+    own = LAYOUTS[layout](np.zeros_like(values))
+    service = ucrpc.Service("test.Ties")
+
+    @service.method(into=lambda: {"state": own})
+    def load(state: dict[str, Array]) -> None: ...
+
+    @service.method
+    def weights(are_tied: bool) -> dict[str, Array]:
+        return tied if are_tied else untied
+
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        with pytest.raises(ucrpc.InvalidArgument, match=r"into\['state\.[ab]'\] shares memory with"):
+            channel.bind(load)(untied)
+        with pytest.raises(ucrpc.Unavailable):
+            channel.bind(weights)(True)
+        channel.bind(load)(tied)
+        np.testing.assert_equal(own, tied)
+
+        into = LAYOUTS[layout](np.zeros_like(values))
+        with pytest.raises(ValueError, match=r"into\['[ab]'\] shares memory with"):
+            channel.bind(weights, into=into)(False)
+        channel.bind(weights, into=into)(True)
+        np.testing.assert_equal(into, tied)
+
+
+def test_all_overlaps_are_found_and_interleaved_pages_are_none() -> None:
+    cache = np.zeros((2, 3, 50, 4))
+    assert not _ties.groups({f"{layer}.{it}": cache[:, layer, it] for layer in range(3) for it in range(50)})
+
+    chance = random.Random(1)
+    for _ in range(2000):
+        views = {}
+        for name in "abc":
+            cuts = (slice(chance.randrange(it), None, chance.choice([1, 2, 3, -1, 50])) for it in cache.shape)
+            views[name] = cache[tuple(cuts)].transpose(chance.sample(range(4), 4))
+        groups = _ties.groups(views)
+        for first, second in itertools.combinations(views, 2):
+            is_grouped = any(first in it and second in it for it in groups)
+            assert is_grouped or not np.shares_memory(views[first], views[second])

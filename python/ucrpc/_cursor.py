@@ -1,6 +1,6 @@
 """Cuts the bytes that arrays have on the wire at any place, whatever their layout and wherever they are."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -74,6 +74,44 @@ class _DevicePart(Part):
         return flat.view(_device.torch().uint8)[start:stop]
 
 
+class Filled(NamedTuple):
+    """A target that has its values already. The bytes for it are only compared, and `differs` is called if they do."""
+
+    array: Any
+    differs: Callable[[], object]
+
+
+class _ComparedPart(Part):
+    """A view of a `Filled` array on the host."""
+
+    def __init__(self, view: Any, differs: Callable[[], object]):
+        super().__init__(view)
+        self._differs = differs
+
+    def _make_room(self) -> Any:
+        return np.empty(self._view.shape, _arrays.wire_dtype(self._view))
+
+    def _unpack(self) -> None:
+        if not have_same_bytes(self._view, self._packed):
+            self._differs()
+
+
+class _ComparedDevicePart(_DevicePart):
+    """A view of a `Filled` tensor."""
+
+    def __init__(self, view: Any, differs: Callable[[], object]):
+        super().__init__(view)
+        self._differs = differs
+
+    def _make_room(self) -> Any:
+        return self._view.new_empty(self._view.shape)
+
+    def _unpack(self) -> None:
+        held = _DevicePart(self._view).source(0, self.size)
+        if not _device.torch().equal(held, self._bytes(0, self.size)):
+            self._differs()
+
+
 class Span(NamedTuple):
     part: Part
     start: int
@@ -107,9 +145,12 @@ def have_same_bytes(ours: Array, theirs: Array) -> bool:
 
 def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:
     for array in arrays:
-        if array.nbytes == 0:
+        if type(array) is Filled:
+            kind = _ComparedDevicePart if type(array.array) is _device.OnDevice else _ComparedPart
+            yield from (kind(it, array.differs) for it in _split(_device.unwrap(array.array), most))
+        elif array.nbytes == 0:
             continue
-        if type(array) is _device.OnDevice:
+        elif type(array) is _device.OnDevice:
             yield from map(_DevicePart, _split(array.tensor, most))
         else:
             yield from map(Part, _split(array, most))
@@ -118,7 +159,7 @@ def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:
 class Cursor(Iterable[list[Span]]):
     """Iterating gives the spans of `batch` bytes at a time. That size also bounds the copies of strided arrays."""
 
-    def __init__(self, arrays: Iterable[Array], batch: int):
+    def __init__(self, arrays: Iterable[Array | Filled], batch: int):
         self.batch = batch
         self._parts = _parts(arrays, batch)
         self._part = next(self._parts, None)

@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterable
 from typing import TypeAlias
 
-from ._device import OnDevice
+from . import _arrays
 from ._dtypes import Array
 from ._errors import Unavailable
 
@@ -53,7 +53,7 @@ class Damage:
 def _spans_of(arrays: Iterable[Array]) -> Iterable[Span]:
     for array in arrays:
         if array.size > 0:
-            first = array.address if isinstance(array, OnDevice) else array.ctypes.data
+            first = _arrays.address(array)
             reaches = [(size - 1) * stride for size, stride in zip(array.shape, array.strides, strict=True)]
             start = first + sum(it for it in reaches if it < 0)
             yield start, start + sum(map(abs, reaches)) + array.itemsize

@@ -9,13 +9,14 @@ is full or stopping.
 """
 
 import collections
+import functools
 import math
 from collections.abc import Callable, Set
 
 import numpy as np
 
-from . import _arrays, _device, _errno, _layout, _native, _staging, _targets
-from ._cursor import Cursor
+from . import _arrays, _device, _errno, _layout, _native, _staging, _targets, _ties
+from ._cursor import Cursor, Filled
 from ._dtypes import Array
 from ._errors import ResourceExhausted, RpcError, bad_request, bad_response
 from ._layout import Form, Malformed
@@ -93,6 +94,12 @@ class Incoming:
         self._batches: _native.Batches | None = None
         """If it is set, the sender waits until the first read has offered them."""
         self._targets: dict[str, list[Array]] = collections.defaultdict(list)
+        self._repeats: dict[str, Filled] = {}
+        """Arrays whose target is tied to that of an earlier one."""
+        self._overlapping: dict[str, list[tuple[Array, Callable[[], str]]]] = {}
+        """Arrays whose targets share memory in another way, with the text of each target's error."""
+        self._conflicts: list[str] = []
+        self._failure: type[ValueError] = ValueError
 
     @staticmethod
     def begin(stream: _native.Receiver, batches: _native.Batches | None, limit: int, whose: str) -> Steps["Incoming"]:
@@ -122,8 +129,33 @@ class Incoming:
 
     def place(self, into: dict[str, Array], what: str) -> None:
         """Chooses the memory for some arrays. Raises `ValueError` unless all of it fits."""
-        for path, name in _targets.match(into, self._forms, self.message, what).items():
+        names = _targets.match(into, self._forms, self.message, what)
+        for path, name in names.items():
             self._targets[name].append(into[path])
+
+        if groups := _ties.groups(into):
+            self._failure = Malformed if what == "request" else ValueError
+            positions = {name: at for at, name in enumerate(self._forms)}
+            for group in groups:
+                group.sort(key=lambda path: positions[names[path]])
+                self._watch(group, into, names, what)
+
+    def _watch(self, group: list[str], into: dict[str, Array], names: dict[str, str], what: str) -> None:
+        """Prepares the check of targets that share memory. `group` has their paths in the order of the message."""
+        sources = {names[path] for path in group}
+        has_other_targets = sum(len(self._targets[name]) for name in sources) > len(group)
+        is_tied = _ties.are_identical([into[path] for path in group])
+        if is_tied and len(sources) == 1:
+            return
+
+        is_streamed = is_tied and not has_other_targets and sources.isdisjoint(self.arrays)
+        for path in group:
+            name = names[path]
+            text = functools.partial(_ties.conflict, path, group, what)
+            if not is_streamed:
+                self._overlapping.setdefault(name, []).append((into[path], text))
+            elif name != names[group[0]]:
+                self._repeats[name] = Filled(into[path], functools.partial(self._conflicts.append, text()))
 
     def placed(self) -> dict[str, Array]:
         return {name: _device.unwrap(targets[0]) for name, targets in self._targets.items()}
@@ -160,14 +192,16 @@ class Incoming:
                 part.written(stop)
         return True
 
-    def _memory_for(self, name: str) -> Array:
+    def _memory_for(self, name: str) -> Array | Filled:
         kind, shape, dtype, _ = self._forms[name]
-        self.arrays[name] = self._targets[name][0] if name in self._targets else kind(shape, dtype)
-        return self.arrays[name]
+        is_in_place = name in self._targets and name not in self._overlapping
+        self.arrays[name] = self._targets[name][0] if is_in_place else kind(shape, dtype)
+        return self._repeats.get(name, self.arrays[name])
 
     def read(self) -> Steps[None]:
-        """Reads all other arrays, and fills all targets."""
+        """Reads all other arrays, and fills all targets. Raises if those that share memory have got other values."""
         yield from self.read_until(self._forms.keys())
+        sources = {name: self.arrays[name] for name in self._overlapping}
         for name, targets in self._targets.items():
             source = self.arrays[name]
             for target in targets:
@@ -178,6 +212,13 @@ class Incoming:
                 else:
                     np.copyto(target, source)
             self.arrays[name] = _device.unwrap(targets[0])
+
+        for name, watched in self._overlapping.items():
+            for target, text in watched:
+                if not (self._conflicts or (yield from _ties.holds(target, sources[name]))):
+                    self._conflicts.append(text())
+        if self._conflicts:
+            raise self._failure(self._conflicts[0])
 
     def discard_unread(self) -> None:
         self._unread.clear()

@@ -1,11 +1,12 @@
 """What arrives with a message: metadata, and arrays or an attachment."""
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import numpy as np
 
-from . import _device, _layout, _metadata, _native, _staging, _targets
+from . import _device, _layout, _metadata, _native, _staging, _targets, _ties
+from ._cursor import have_same_bytes
 from ._dtypes import Array
 from ._errors import bad_response
 from ._options import Prepared
@@ -38,7 +39,7 @@ class _NoArrays(dict[str, Array]):
 class Contents:
     """The metadata and the arrays of one message. `sources` are views of the attachment, or `placed` by the caller."""
 
-    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "uploads")
+    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "tied_uploads", "uploads")
 
     def __init__(self, metadata: dict[str, Any], sources: dict[str, Array], placed: Container[str] = ()):
         self.metadata = metadata
@@ -47,6 +48,8 @@ class Contents:
         self.arrays: dict[str, Array] | None = None
         self.uploads: tuple[list[Array], list[Array]] | None = None
         """Targets on a device that are not filled yet, and their sources."""
+        self.tied_uploads: Sequence[tuple[Array, Array, str]] = ()
+        """Uploads whose targets share memory, each with the text of its error."""
         self.elsewhere: dict[str, Whereabouts] | None = None
         """Arrays of the caller that must not be kept. `sources` and `arrays` have placeholders for them."""
 
@@ -217,11 +220,31 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
         if given[path] is target:
             np.copyto(target, sources[names[path]])
 
+    tied_uploads = _check_ties(into, sources, names)
+
     placed = {name: given[path] for path, name in names.items()} | given
     contents = Contents.with_targets(metadata, sources, placed)
     if on_device:
         contents.uploads = [into[path] for path in on_device], [sources[names[path]] for path in on_device]
+        contents.tied_uploads = tied_uploads
     return contents
+
+
+def _check_ties(
+    into: dict[str, Array], sources: dict[str, Array], names: dict[str, str]
+) -> list[tuple[Array, Array, str]]:
+    """Raises if a target has overwritten another's values. Returns what can be checked only after the upload."""
+    later: list[tuple[Array, Array, str]] = []
+    for group in _ties.groups(into):
+        is_tied = _ties.are_identical([into[path] for path in group])
+        for path in group:
+            source, text = sources[names[path]], _ties.conflict(path, group, "response")
+            held = sources[names[group[0]]] if is_tied else into[path]
+            if isinstance(held, _device.OnDevice):
+                later.append((held, source, text))
+            elif held is not source and not have_same_bytes(held, source):
+                raise ValueError(text)
+    return later
 
 
 def _fill(target: Array, attachment: Any, landed: int) -> Array:
@@ -241,7 +264,10 @@ def receive_response(response: Response, prepared: Prepared) -> Steps[Reply[byte
     contents = unpack_response(parts, prepared, message)
     if contents is not None and contents.uploads is not None:
         yield from _staging.copy(*contents.uploads)
-        contents.uploads = None
+        for target, source, text in contents.tied_uploads:
+            if not (yield from _ties.holds(target, source)):
+                raise ValueError(text)
+        contents.uploads, contents.tied_uploads = None, ()
     return Reply(message, contents, route)
 
 

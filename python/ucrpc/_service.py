@@ -198,8 +198,9 @@ class Service(Servable):
           From then on, such calls do not wait for this method's handlers, but still for their transfers.
         - `bytes` of less than 4 KiB inside an argument travel in the message, so `into` cannot name them.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
-        - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied, and keep
-          one of their values if the sender's differ. Without `into`, tied tensors may arrive as equal copies.
+        - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied. If the
+          sender's values for them differ, the call fails after it has written. Arrays that overlap only in part, or
+          in another order, pass through a copy for that check. Without `into`, tied tensors may arrive as equal copies.
 
         Tensors on a GPU that could change before they leave are cloned on their device first: in async streams, and as
         results of async handlers or behind interceptors. Large results in pieces are not cloned, as described below.
