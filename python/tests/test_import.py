@@ -10,8 +10,10 @@ import ucrpc
 
 def test_the_import_loads_no_large_library_and_lists_every_name() -> None:
     run_script("""
-        import sys, ucrpc
-        assert not {"asyncio", "msgspec", "numpy"} & sys.modules.keys()
+        import sys
+        before = set(sys.modules)  # On uvloop, asyncio is there from the start.
+        import ucrpc
+        assert not {"asyncio", "msgspec", "numpy"} & (sys.modules.keys() - before)
         assert set(ucrpc.__all__) <= set(dir(ucrpc)) and not hasattr(ucrpc, "absent")
         from ucrpc import *
         assert NotFound is ucrpc.NotFound and NotFound.__module__ == "ucrpc"
