@@ -41,39 +41,39 @@ use crate::{
 /// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
 /// the default wait policy. `methods` calls as many methods in turn as its fifth part says.
 const ROWS: [(&str, u64); 28] = [
-    ("default/tcp/64/64", 5_980),
-    ("default/shm/64/64", 6_210),
+    ("default/tcp/64/64", 6_010),
+    ("default/shm/64/64", 6_280),
     ("default/ucx/64/64", 6_850),
-    ("default/tcp/1/64", 10_070),
-    ("default/shm/1/64", 10_220),
-    ("default/ucx/1/64", 16_220),
-    ("local/tcp/32/64", 5_090),
-    ("local/ucx/32/64", 5_750),
-    ("bare/tcp/64/64", 5_960),
-    ("bare/shm/64/64", 5_980),
-    ("bare/ucx/64/64", 7_380),
-    ("bare/tcp/1/64", 11_920),
-    ("bare/shm/1/64", 12_860),
-    ("bare/ucx/1/64", 20_610),
-    ("usual/tcp/64/64", 8_840),
-    ("usual/shm/64/64", 9_160),
-    ("usual/ucx/64/64", 10_600),
-    ("usual/tcp/1/64", 15_750),
-    ("usual/shm/1/64", 16_600),
-    ("usual/ucx/1/64", 25_490),
-    ("waiting/tcp/64/64", 8_700),
-    ("stream/tcp/64/64", 7_140),
+    ("default/tcp/1/64", 10_440),
+    ("default/shm/1/64", 10_510),
+    ("default/ucx/1/64", 16_150),
+    ("local/tcp/32/64", 5_120),
+    ("local/ucx/32/64", 5_660),
+    ("bare/tcp/64/64", 5_840),
+    ("bare/shm/64/64", 6_080),
+    ("bare/ucx/64/64", 7_330),
+    ("bare/tcp/1/64", 12_230),
+    ("bare/shm/1/64", 13_060),
+    ("bare/ucx/1/64", 21_130),
+    ("usual/tcp/64/64", 9_060),
+    ("usual/shm/64/64", 9_310),
+    ("usual/ucx/64/64", 10_670),
+    ("usual/tcp/1/64", 16_030),
+    ("usual/shm/1/64", 16_890),
+    ("usual/ucx/1/64", 25_410),
+    ("waiting/tcp/64/64", 8_720),
+    ("stream/tcp/64/64", 7_530),
     ("burst/shm/1/64", 1_410),
-    ("bare/tcp/64/4096", 13_010),
-    ("attachment/tcp/64/4096", 16_510),
-    ("attachment/tcp/8/16384", 20_570),
-    ("methods/tcp/1/64/1", 7_180),
-    ("methods/tcp/1/64/100", 7_420),
+    ("bare/tcp/64/4096", 12_980),
+    ("attachment/tcp/64/4096", 16_330),
+    ("attachment/tcp/8/16384", 20_660),
+    ("methods/tcp/1/64/1", 7_280),
+    ("methods/tcp/1/64/100", 7_550),
 ];
 
 /// These take the place of all others under `cargo xtask card`. They need UCX 1.22, and include the instructions of the simulated card.
 const CARD_ROWS: [(&str, u64); 3] =
-    [("put/ucx/32/65536", 17_200), ("get/ucx/32/65536", 18_950), ("echo/ucx/32/65536", 27_500)];
+    [("put/ucx/32/65536", 16_990), ("get/ucx/32/65536", 18_150), ("echo/ucx/32/65536", 27_000)];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
