@@ -39,7 +39,7 @@ struct Boxed {
 }
 
 impl Boxed {
-    /// Moves the state to the channel's queue, unless it is there.
+    /// Hands the call to the channel's queue. Does nothing if the call is already queued.
     #[cold]
     fn join_queue(&mut self) {
         if let Some(state) = self.state.take() {
@@ -116,7 +116,7 @@ impl ChannelCall {
         decode_polled(polled, |result| self.state().into_iter().for_each(|state| state.end_decoded(result)))
     }
 
-    /// Does the same, and also lets `land` put the attachment into the buffer of `receive_into` before that.
+    /// Like [`Self::poll_decoded`], but first calls `land`, which moves the attachment into the `receive_into` buffer and may fail the call.
     pub(super) fn poll_landed<M: Message + Default>(
         &mut self,
         cx: &mut Context<'_>,

@@ -29,7 +29,7 @@ impl Status {
         self.with_encoded_detail(&T::full_name(), detail.encode_to_vec())
     }
 
-    /// Does the same with a serialized message, whose type has this name, such as `google.rpc.RetryInfo`.
+    /// Like [`Self::with_detail`], for a message that is already serialized. `type_name` is its full name, such as `google.rpc.RetryInfo`.
     pub fn with_encoded_detail(self, type_name: &str, value: Vec<u8>) -> Self {
         let mut details = self.details();
         details.push(Any { type_url: format!("type.googleapis.com/{type_name}"), value });

@@ -32,8 +32,8 @@ pub(crate) fn note(info: &ConnectionInfo) {
     }
 }
 
-/// Whether this is the first time that the peer uses TCP although both sides have UCX for RDMA, or had it before. A
-/// fork that has taken RDMA from this process counts too.
+/// Returns true the first time that a peer unexpectedly falls back to TCP. A fallback is unexpected if both sides support RDMA, if the
+/// peer has used RDMA before, or if a fork has disabled it in this process.
 fn is_loss(peer: IpAddr, reason: &FallbackReason) -> bool {
     use FallbackReason::{Disabled, NoDevice, NoLibrary, NoSharedMemory, PeerHasNone};
     let is_expected = matches!(reason, Disabled(_) | NoLibrary(_) | NoDevice(_) | NoSharedMemory(_) | PeerHasNone(_));

@@ -202,8 +202,9 @@ pub struct Side<S> {
     pub socket: S,
     number: u64,
     has_joined: bool,
-    /// Whether this end has seen the end of the socket, and whether the peer has.
+    /// The socket has closed or failed here.
     has_ended: bool,
+    /// The peer has reported that the socket has closed or failed there.
     has_ended_at_peer: bool,
     outbound: Outbound,
     inbound: Inbound,
