@@ -37,8 +37,10 @@ pub fn read(
 ) -> Result<Vec<u8>, Error> {
     let text = text.trim_prefix("\u{feff}".as_bytes());
     let is_empty = text.trim_ascii().is_empty() && dialect != Dialect::Tool;
-    let (tables, others) = (schema_of(schema.parent_pool()), Others::new(others));
-    let (message, at) = (tables.described_by(schema), Place::default());
+    let tables = schema_of(schema.parent_pool());
+    let others = Others::new(others);
+    let message = tables.described_by(schema);
+    let at = Place::default();
     let mut explained = Fault::FIRST;
     // This runs a second time only if the fault that counts is not the first one that was met.
     loop {

@@ -113,7 +113,8 @@ impl Message {
         fields.sort_by_key(|field| field.number);
         fields.dedup_by_key(|field| field.number);
 
-        let (mut keys, mut ranks) = (Vec::new(), FxHashMap::default());
+        let mut keys = Vec::new();
+        let mut ranks = FxHashMap::default();
         for (slot, field) in fields.iter().enumerate() {
             for name in [&field.json_name, &field.name] {
                 // One field's name may be another's name in JSON, which then has priority.

@@ -63,7 +63,8 @@ fn formatted(
     dialect: Dialect,
     format: impl JsonFormat,
 ) -> Result<Vec<u8>, Error> {
-    let (schema, others) = (&*schema_of(descriptor.parent_pool()), &Others::new(others));
+    let schema = &*schema_of(descriptor.parent_pool());
+    let others = &Others::new(others);
     let mut json = Vec::with_capacity(message.len() + message.len() / 3 + SPARE);
     let out = JsonWriter::with_format(&mut json, format);
     let mut writer = Writer { out, index: &mut Index::new(), schema, others, dialect, level: 0 };

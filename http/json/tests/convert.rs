@@ -169,7 +169,8 @@ fn only_the_lenient_dialect_reads_other_values_than_were_written() {
 
 #[test]
 fn an_ignored_value_only_has_to_be_json() {
-    let (deep, long) = ("[".repeat(9999) + &"]".repeat(9999), "1".repeat(5000));
+    let deep = "[".repeat(9999) + &"]".repeat(9999);
+    let long = "1".repeat(5000);
     for value in [r#""\ud800""#, r#"{"a":1, "\udc00" : [2]}"#, &deep, &long] {
         for key in ["unknown", "inner", "i32", "byName", "value"] {
             let json = format!(r#"{{"any":{{"{key}":{value},"{key}":null,"value":null,"@type":"/kinds.All"}}}}"#);

@@ -40,7 +40,8 @@ fn many_small_items_take_little_more_than_their_json() {
 #[test]
 fn repeated_keys_and_many_faults_take_little_memory() {
     let _alone = ALONE.lock();
-    let (schema, key) = (&*checks::ALL, "\u{10ffff}".repeat(2500));
+    let schema = &*checks::ALL;
+    let key = "\u{10ffff}".repeat(2500);
     let repeated = format!(r#"{{"byName":[{{"key":"{key}"{}}}]}}"#, r#","value":{}"#.repeat(5000));
     // The error for each of these entries would quote the keys of three maps.
     let faults: String = (0..5000).map(|number| format!(r#""{number}":"no number","#)).collect();

@@ -46,7 +46,8 @@ impl<'a> Reader<'a> {
     /// Reads an `Any` that has its `message` under the key `value`.
     fn wrapped(&mut self, any: &Message, message: &'a Message, at: &Place<'_>) -> Result<(), Fault> {
         const KEYS: [&str; 2] = ["@type", "value"];
-        let (start, inner) = (self.out.position(), at.then(Step::Field("value")));
+        let start = self.out.position();
+        let inner = at.then(Step::Field("value"));
         let read = |reader: &mut Self, rank: usize| {
             if KEYS[rank] == "value" {
                 return Some(reader.message(message, &inner));

@@ -56,7 +56,8 @@ impl Lookahead {
 
     /// Returns the value that [`Self::locate`] finds, and its text. The cursor does not move.
     pub(super) fn find<'j>(&mut self, json: &mut Cursor<'j>, wanted: Wanted) -> Option<(Token<'j>, &'j str)> {
-        let (object, start) = (json.position(), self.locate(json, wanted)?);
+        let object = json.position();
+        let start = self.locate(json, wanted)?;
         json.go_to(start);
         let value = (json.token(), json.since(start));
         json.go_to(object);
@@ -64,7 +65,8 @@ impl Lookahead {
     }
 
     fn scan(&mut self, json: &mut Cursor<'_>, levels: usize) {
-        let (start, mut is_first) = (json.position(), true);
+        let start = json.position();
+        let mut is_first = true;
         match json.first() {
             Peek::Object if levels > 0 => {
                 while let Some(key) = json.next_key(std::mem::take(&mut is_first)) {

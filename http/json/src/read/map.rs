@@ -30,7 +30,8 @@ struct Entry {
 impl<'a> Reader<'a> {
     /// Reads a map whose entries have the type `pair`, and writes them in the order of their keys' texts.
     pub(super) fn map(&mut self, field: &Field, pair: &'a Message, at: &Place<'_>) -> Result<(), Fault> {
-        let (start, mut entries) = (self.out.position(), BTreeMap::new());
+        let start = self.out.position();
+        let mut entries = BTreeMap::new();
         // Of the entries with one key, the last counts. This returns the key if it is not new.
         let mut add = |key: Cow<'a, str>, entry| match entries.entry(key) {
             btree_map::Entry::Vacant(vacant) => {
@@ -57,7 +58,8 @@ impl<'a> Reader<'a> {
         }
 
         // Different texts may mean the same number, such as `1` and `1.0`.
-        let (kind, mut numbers) = (&pair.fields[0].kind, BTreeSet::new());
+        let kind = &pair.fields[0].kind;
+        let mut numbers = BTreeSet::new();
         for (key, entry) in &entries {
             if matches!(kind, Kind::Integer(_))
                 && scalar(&Token::Bare(key), kind).is_ok_and(|(number, _)| !numbers.insert(number))
@@ -72,8 +74,10 @@ impl<'a> Reader<'a> {
 
     /// Reads the value for `key` in the map at `at`, and writes the entry.
     fn entry(&mut self, field: &Field, pair: &'a Message, key: &str, at: &Place<'_>) -> Entry {
-        let (key_field, value_field) = (&pair.fields[0], &pair.fields[1]);
-        let (start, record) = (self.out.position(), self.out.open(field.number, field.wire));
+        let key_field = &pair.fields[0];
+        let value_field = &pair.fields[1];
+        let start = self.out.position();
+        let record = self.out.open(field.number, field.wire);
         let is_literal = matches!(key_field.kind, Kind::Bool) && matches!(key, "true" | "false");
         let token = if is_literal { Token::Bare(key) } else { Token::Quoted(key.into()) };
         let at = at.then(Step::Key(key));

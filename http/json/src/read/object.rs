@@ -29,10 +29,12 @@ impl<'a> Reader<'a> {
         settle: impl FnOnce(&mut Self, usize, Option<&str>) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         let base = self.members.len();
-        let (mut unknown, mut twice) = (None::<BTreeSet<Cow<'_, str>>>, None);
+        let mut unknown = None::<BTreeSet<Cow<'_, str>>>;
+        let mut twice = None;
         let done = self.each_key(at, |reader, key| {
             let repeated = if let Some(rank) = rank_of(&key) {
-                let (start, done) = (reader.out.position(), read(reader, rank));
+                let start = reader.out.position();
+                let done = read(reader, rank);
                 let is_new = reader.add_member(base, Member { rank, span: start..reader.out.position(), done });
                 (!is_new).then_some(key)
             } else {
@@ -126,10 +128,12 @@ impl<'a> Reader<'a> {
         // Keys compete for their oneof, or else for their field.
         let mut winners = BTreeMap::new();
         for (key, index) in keys.into_iter().take_while(|(key, _)| unknown.is_none_or(|unknown| *key.name < *unknown)) {
-            let (oneof, at) = (message.fields[key.slot].oneof, at.then(Step::Field(&key.name)));
+            let oneof = message.fields[key.slot].oneof;
+            let at = at.then(Step::Field(&key.name));
             let Some((other, loser)) = winners.insert(oneof.ok_or(key.slot), (key, index)) else { continue };
             if let Some(oneof) = oneof.filter(|_| other.slot != key.slot) {
-                let (other, oneof) = (&other.name, &message.oneofs[oneof]);
+                let other = &other.name;
+                let oneof = &message.oneofs[oneof];
                 return Err(self.fail(&at, format_args!("{other} is set, too, and both are in the oneof {oneof}")));
             }
             self.given_twice(&at)?;
@@ -146,7 +150,8 @@ fn slots(members: &[Member], message: &Message) -> impl Iterator<Item = usize> {
 
 /// Returns false if no two `members` set the same field or the same oneof.
 fn may_conflict(members: &[Member], message: &Message) -> bool {
-    let (mut previous, mut oneofs) = (None, 0_u64);
+    let mut previous = None;
+    let mut oneofs = 0_u64;
     slots(members, message).any(|slot| {
         let oneof = message.fields[slot].oneof.map_or(0, |oneof| 1 << (oneof % 64));
         let is_taken = oneofs & oneof != 0;

@@ -144,7 +144,8 @@ impl<'a> Reader<'a> {
         if self.json.first() != Peek::Array {
             return Err(self.is_not("a list", at));
         }
-        let (mut index, mut done) = (0, Ok(()));
+        let mut index = 0;
+        let mut done = Ok(());
         while self.json.next_item(index == 0) {
             match done {
                 Ok(()) => done = read(self, &at.then(Step::Index(index))),
@@ -165,7 +166,9 @@ impl<'a> Reader<'a> {
         if self.json.first() != Peek::Object {
             return Err(self.is_not("an object", at));
         }
-        let (start, mut is_first, mut is_unicode) = (self.json.position(), true, true);
+        let start = self.json.position();
+        let mut is_first = true;
+        let mut is_unicode = true;
         while let Some(key) = self.json.next_key(std::mem::take(&mut is_first)) {
             if let Token::Quoted(key) = key {
                 read(self, key);
@@ -209,11 +212,13 @@ impl<'a> Reader<'a> {
 
     /// Reads a message whose form is a string.
     fn text(&mut self, message: &Message, at: &Place<'_>) -> Result<(), Fault> {
-        let (start, token) = (self.json.position(), self.json.token());
+        let start = self.json.position();
+        let token = self.json.token();
         let text = string(&token).map_err(|wrong| self.refuse(start, wrong, at))?;
         let text = serde::de::value::StrDeserializer::<serde_json::Error>::new(text);
         let read = DynamicMessage::deserialize(message.descriptor.clone(), text).map_err(|why| {
-            let (json, name) = (self.json.since(start), message.descriptor.name());
+            let json = self.json.since(start);
+            let name = message.descriptor.name();
             self.faults.add(|| at.error(format_args!("{} is not a {name}: {why}", short(json))))
         })?;
         self.out.put_records(&read.encode_to_vec());
@@ -254,7 +259,8 @@ impl<'a> Reader<'a> {
     /// Reads one value of a field.
     fn value(&mut self, field: &'a Field, at: &Place<'_>) -> Result<(), Fault> {
         if let Kind::Message(id) = field.kind {
-            let (message, record) = (self.schema.message(id), self.out.open(field.number, field.wire));
+            let message = self.schema.message(id);
+            let record = self.out.open(field.number, field.wire);
             self.nested(at, |reader| reader.message(message, at))?;
             self.out.close(record, field.is_list || field.has_presence);
             return Ok(());

@@ -50,11 +50,14 @@ impl<'m> Index<'m> {
         message: &Message,
         at: &Place<'_>,
     ) -> Result<Range<usize>, Error> {
-        let (base, mut is_sorted, mut highest) = (self.len(), true, 0);
+        let base = self.len();
+        let mut is_sorted = true;
+        let mut highest = 0;
         for piece in pieces {
             let mut rest = self[piece].bytes;
             // These are the number of the previous record, and the bytes from the first one in a row with that number.
-            let (mut previous, mut run) = (0, rest);
+            let mut previous = 0;
+            let mut run = rest;
             while !rest.is_empty() {
                 let from = rest;
                 let mut record = Record::take(&mut rest).ok_or_else(|| at.error("the bytes are not protobuf"))?;

@@ -47,7 +47,9 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
         pair: &'a Message,
         at: &Place<'_>,
     ) -> Result<(), Error> {
-        let (key_field, value_field, base) = (&pair.fields[0], &pair.fields[1], self.index.len());
+        let key_field = &pair.fields[0];
+        let value_field = &pair.fields[1];
+        let base = self.index.len();
         let count = self.index[own.clone()].iter().map(|run| records(run.bytes).count()).sum();
         let mut entries = Vec::with_capacity(count);
         for run in own {

@@ -73,7 +73,8 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
     /// Writes a `google.protobuf.Any`, given `all` its records.
     fn any(&mut self, all: &Range<usize>, at: &Place<'_>) -> Result<(), Error> {
         let last = |number| self.index[self.index.find(all, number)].last().map_or(&[][..], |record| record.bytes);
-        let (url, value) = (last(1), last(2));
+        let url = last(1);
+        let value = last(2);
         self.open_object(at)?;
         if !url.is_empty() || !value.is_empty() {
             let url = text(url, at)?;
@@ -81,7 +82,8 @@ impl<'a, F: JsonFormat> Writer<'_, 'a, F> {
             let (schema, message) = self.others.find(url, self.schema).ok_or_else(unknown)?;
             self.key("@type")?;
             string(&mut self.out, url)?;
-            let (home, piece) = (std::mem::replace(&mut self.schema, schema), self.index.add_piece(value));
+            let home = std::mem::replace(&mut self.schema, schema);
+            let piece = self.index.add_piece(value);
             let written = if message.form == Form::Object {
                 self.fields(piece, message, at)
             } else {

@@ -84,7 +84,8 @@ fn each_object_is_read_by_its_own_type_and_key() {
     let mut rng = Rng::with_seed(6);
     let duration = json!({"@type": "/google.protobuf.Duration", "value": "1s"});
     let innermost = json!({"any": duration, "object": {"@type": "a", "key": "b"}});
-    let (mut given, mut canonical) = (innermost.clone(), innermost);
+    let mut given = innermost.clone();
+    let mut canonical = innermost;
     for key in ["a", "b", "c", "d", "e"] {
         given = json!({"any": {"@type": format!("{key}/kinds.All"), "byName": [{"key": key, "value": given}]}});
         canonical = json!({"any": {"@type": format!("{key}/kinds.All"), "byName": {key: canonical}}});
@@ -146,7 +147,8 @@ fn scattered(mut rest: &[u8], schema: &MessageDescriptor, rng: &mut Rng) -> Vec<
 
 /// Returns several records for the `content` of one, which is a message or a packed list.
 fn split(mut content: &[u8], field: &FieldDescriptor, rng: &mut Rng) -> Vec<Vec<u8>> {
-    let (number, wire) = (field.number(), field.kind().wire_type());
+    let number = field.number();
+    let wire = field.kind().wire_type();
     if let Kind::Message(schema) = field.kind() {
         let inner = scattered(content, &schema, rng);
         // The halves of a list's item would be two items, and half an `Any` has no form in JSON.
