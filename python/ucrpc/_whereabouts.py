@@ -15,10 +15,6 @@ from . import _arrays
 from ._dtypes import Array
 
 
-def _address(target: Array) -> int:
-    return int(target.__array_interface__["data"][0])
-
-
 class Whereabouts:
     """The place of an array in an object that can be closed or resized."""
 
@@ -27,7 +23,7 @@ class Whereabouts:
     def __init__(self, target: Array, owner: Any):
         self._original = weakref.ref(target)
         self._owner = owner
-        self._offset = _address(target) - _address(np.frombuffer(owner, np.uint8)) if target.size else 0
+        self._offset = _arrays.address(target) - _arrays.address(np.frombuffer(owner, np.uint8)) if target.size else 0
         self._shape = target.shape
         self._strides = target.strides
         self._dtype = target.dtype
