@@ -34,6 +34,7 @@ pub mod call;
 pub mod client;
 pub mod cluster;
 pub mod codec;
+mod file;
 #[doc(hidden)]
 pub mod generated;
 mod layer;
@@ -54,6 +55,7 @@ pub mod wire;
 
 pub use call::{CallContext, Deadline, Metadata, Response};
 pub use client::{Channel, ConnectionType};
+pub use file::FileRange;
 #[cfg(feature = "tower")]
 pub use layer::tower;
 pub use layer::{ClientInterceptor, EndedCall, EndedClientCall, Intercepted, ServerInterceptor};

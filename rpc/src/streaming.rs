@@ -43,14 +43,17 @@
 //! - If the authentication of a call that opens a stream fails, brpc sends an ordinary response, whereas ucrpc sends it inside
 //!   the stream. Both libraries understand both forms.
 
+pub(crate) mod attachments;
 mod bursts;
 mod byte_stream;
 mod end_watcher;
+mod files;
 pub(crate) mod message_batch;
 pub(crate) mod messages;
 pub(crate) mod piped;
 mod sender;
 mod serve;
+mod source;
 mod time_slice;
 
 pub(crate) use self::bursts::Unsent;

@@ -288,7 +288,7 @@ fn stream_settings_identify_ucrpc() {
     let frame = [b"PRPC", &sizes[..], &meta].concat();
     let (head, ..) = prpc(&frame);
     let settings =
-        StreamSettings { stream_id: 7, need_feedback: true, writable: true, ends: true, extra_stream_ids: vec![] };
+        StreamSettings { stream_id: 7, need_feedback: true, writable: true, ends: true, ..StreamSettings::default() };
     assert_eq!(head.meta.stream_settings, Some(settings));
     assert_eq!(head.meta.encoded_len(), meta.len());
 }
@@ -307,6 +307,7 @@ fn extra_stream_ids_are_read_packed_and_unpacked() {
             writable: true,
             extra_stream_ids: vec![8, 9],
             ends: false,
+            attachments: false,
         };
         assert_eq!(settings, expected);
     }

@@ -254,7 +254,7 @@ proptest! {
                                     client: bool) {
         let mut stream = Stream::client(1, config(50));
         if !client {
-            stream.connect(&StreamSettings { stream_id: 9, need_feedback: true, writable: true, extra_stream_ids: vec![], ends: false });
+            stream.connect(&StreamSettings { stream_id: 9, need_feedback: true, writable: true, ..StreamSettings::default() });
         }
         for (kind, has_continuation, consumed_size, len) in frames {
             let kinds = [StreamFrameKind::Rst, StreamFrameKind::Close, StreamFrameKind::Data, StreamFrameKind::Feedback,

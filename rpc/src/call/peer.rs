@@ -80,6 +80,10 @@ impl Peer {
         self.connection.as_ref().map(Observer::id)
     }
 
+    pub(crate) fn observer(&self) -> Option<&Observer> {
+        self.connection.as_ref()
+    }
+
     /// Names the client for a log.
     pub(crate) fn remote(&self) -> Option<String> {
         self.connection().map(ConnectionInfo::remote)

@@ -20,7 +20,7 @@ use crate::call::{RawResponse, Response};
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
 use crate::streams::{BatchControl, StreamCore, StreamEnd};
 use crate::testing::PausedTimer;
-use crate::wire::MessageBuf;
+use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status};
 
 /// A call that takes or returns a [`Streaming`]. Dropping it cancels the call.
@@ -108,7 +108,7 @@ impl Opened {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
-        let opens = Opens { config: channel.inner.streaming, is_upload, is_byte_stream: false };
+        let opens = Opens { config: channel.inner.streaming.with_attachments(), is_upload, is_byte_stream: false };
         let mut call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;
@@ -240,22 +240,26 @@ impl Replies {
     }
 
     #[inline]
-    fn poll_next<T: Message + Default>(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<T, Status>>> {
+    fn poll_next<T: Message + Default>(
+        &mut self,
+        attachment: &mut Segments,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<T, Status>>> {
         if self.deadline.is_some() {
             self.check_deadline(cx)?;
         }
-        Poll::Ready(ready!(self.reader.poll_pieces(cx)).map(|message| decode_streamed_response(message?)))
+        Poll::Ready(ready!(self.reader.poll_pieces(attachment, cx)).map(|message| decode_streamed_response(message?)))
     }
 
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse, mut end: CallEnd) -> Streaming<T> {
         let batches = BatchControl::of(self.reader.stream());
-        let next = move |cx: &mut Context<'_>| {
-            let next = ready!(self.poll_next(cx));
+        let replies = Streaming::attaching(move |beside, cx| {
+            let next = ready!(self.poll_next(&mut beside.attachment, cx));
             end.watch(&next);
             Poll::Ready(next)
-        };
+        });
 
-        let mut replies = Streaming::poll_fn(next).with_response(response);
+        let mut replies = replies.with_response(response);
         replies.batches = batches;
         replies
     }

@@ -1,14 +1,13 @@
 //! Writes the messages of a [`Streaming`] in bursts, and packs the short ones. No message waits for one that is not ready.
 
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use futures_core::Stream;
 use prost::Message;
 
 use super::byte_stream::StreamWriter;
 use super::messages::Streaming;
+use super::source::Beside;
 use crate::Status;
 use crate::streams::UnsentBytes;
 use crate::wire::pack::MAX_PACKED;
@@ -50,9 +49,11 @@ impl StreamWriter {
     /// Sends messages until they end, and waits until the transport has them.
     pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
         let mut unsent = UnsentBytes::new(self.stream());
-        messages.connect_sender(self.stream());
+        let stream = self.stream().clone();
+        messages.connect_sender(&stream);
+        let mut beside = Beside { attachment: Segments::new(), destination: Some(&stream) };
         std::future::poll_fn(|cx| {
-            let sent = match self.poll_burst(&mut messages, cx) {
+            let sent = match self.poll_burst(&mut messages, &mut beside, cx) {
                 Poll::Ready(Ok(Burst::Waiting)) if self.stream().is_idle(cx) => {
                     unsent.set(0);
                     return Poll::Pending;
@@ -71,6 +72,7 @@ impl StreamWriter {
     fn poll_burst<T: Message>(
         &mut self,
         messages: &mut Streaming<T>,
+        beside: &mut Beside<'_>,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Burst, Unsent>> {
         let mut work = 0;
@@ -80,13 +82,13 @@ impl StreamWriter {
             work += FRAME;
             if self.pending.is_none() {
                 ready!(self.stream().poll_demand(cx));
-                let mut message = match Pin::new(&mut *messages).poll_next(cx) {
+                let mut message = match messages.poll_beside(beside, cx) {
                     Poll::Ready(Some(message)) => message.map_err(Unsent::Failed)?,
                     Poll::Ready(None) => return Poll::Ready(Ok(Burst::Last)),
                     Poll::Pending => return Poll::Ready(Ok(Burst::Waiting)),
                 };
                 if follows_short {
-                    message = match self.write_packs(message, messages, &mut work, cx)? {
+                    message = match self.write_packs(message, messages, beside, &mut work, cx)? {
                         Continue(unpacked) => unpacked,
                         Break(burst) => return Poll::Ready(Ok(burst)),
                     };
@@ -94,10 +96,13 @@ impl StreamWriter {
 
                 let mut message = MessageBuf::encode(&{ message }, 0);
                 follows_short = message.short_len().is_some_and(|len| len <= MAX_PACKED);
-                if self.stream().write_short(&mut message) {
+                if beside.attachment.is_empty() && self.stream().write_short(&mut message) {
                     continue;
                 }
-                self.pending = Some(message.segments());
+                let (mut whole, attachment) = (message.segments(), std::mem::take(&mut beside.attachment));
+                self.attached = attachment.len();
+                attachment.into_vec().into_iter().for_each(|piece| whole.push(piece));
+                self.pending = Some(whole);
             }
             ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
         }
@@ -110,17 +115,20 @@ impl StreamWriter {
         &self,
         mut message: T,
         messages: &mut Streaming<T>,
+        beside: &mut Beside<'_>,
         work: &mut usize,
         cx: &mut Context<'_>,
     ) -> Result<ControlFlow<Burst, T>, Unsent> {
-        while let Some(mut packer) = self.stream().packer() {
-            while packer.pack.add(&message) {
+        while beside.attachment.is_empty()
+            && let Some(mut packer) = self.stream().packer()
+        {
+            while beside.attachment.is_empty() && packer.pack.add(&message) {
                 drop(message);
                 *work += 1;
                 if *work >= BURST {
                     return Ok(Break(Burst::Full));
                 }
-                message = match Pin::new(&mut *messages).poll_next(cx) {
+                message = match messages.poll_beside(beside, cx) {
                     Poll::Ready(Some(message)) => message.map_err(Unsent::Failed)?,
                     Poll::Ready(None) => return Ok(Break(Burst::Last)),
                     Poll::Pending => return Ok(Break(Burst::Waiting)),

@@ -57,12 +57,17 @@ impl StreamReader {
         if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
 
-    /// Takes the next message, with a piece for each of its frames. The caller has to yield now and then, as `Streaming` does.
-    pub(crate) fn poll_pieces(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Segments, Status>>> {
+    /// Takes the next message, with a piece for each of its frames, and puts its attachment into the empty `attachment`. The caller has to
+    /// yield now and then, as `Streaming` does.
+    pub(crate) fn poll_pieces(
+        &mut self,
+        attachment: &mut Segments,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Segments, Status>>> {
         if self.over {
             return Poll::Ready(None);
         }
-        let ended = match self.owner.0.poll_next(&mut self.waiting, cx) {
+        let ended = match self.owner.0.poll_next(&mut self.waiting, attachment, cx) {
             Poll::Ready(Next::Message(message)) => return Poll::Ready(Some(Ok(message))),
             Poll::Ready(Next::End(end)) => Poll::Ready(end),
             Poll::Pending => Poll::Pending,
@@ -84,7 +89,8 @@ impl Stream for StreamReader {
         if !self.over {
             ready!(self.slice.poll(cx));
         }
-        let next = self.poll_pieces(cx);
+        // The settings of a stream of bytes allow no attachments.
+        let next = self.poll_pieces(&mut Segments::new(), cx);
         self.slice.after(next).map_ok(Segments::into_bytes)
     }
 }
@@ -100,6 +106,8 @@ pub struct StreamWriter {
     pub(super) owner: Arc<Owner>,
     /// A message that has not entered the window yet.
     pub(super) pending: Option<Segments>,
+    /// The bytes at its end that are its attachment.
+    pub(super) attached: usize,
     slice: TimeSlice,
 }
 
@@ -145,7 +153,7 @@ impl StreamWriter {
     pub(super) fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let stream = &self.owner.0;
         let mut state = stream.lock();
-        let written = state.poll_write(&mut self.pending, more, stream, cx);
+        let written = state.poll_write(&mut self.pending, self.attached, more, stream, cx);
         if written.is_pending() {
             state.writer = Some(cx.waker().clone());
             drop(state);
@@ -238,7 +246,10 @@ impl ByteStream {
             waiting: Waiting::default(),
             slice: TimeSlice::default(),
         };
-        Self { reader, writer: StreamWriter { watcher: None, owner, pending: None, slice: TimeSlice::default() } }
+        Self {
+            reader,
+            writer: StreamWriter { watcher: None, owner, pending: None, attached: 0, slice: TimeSlice::default() },
+        }
     }
 
     /// Calls `report` once with the stream's end. If both halves are dropped while the stream is open, `report` is only dropped.

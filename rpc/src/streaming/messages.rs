@@ -11,15 +11,12 @@ use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::message_batch::MessageBatch;
 use super::sender::{SenderState, StreamSender};
+use super::source::{Beside, Next, Source, SourceFn};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
 use crate::streams::{BatchControl, StreamCore};
 use crate::wire::Segments;
 use crate::{CallContext, Code, Status, load};
-
-type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-type Next<T> = Poll<Option<Result<T, Status>>>;
 
 /// Messages one after the other, and then a status: what a method takes or returns where its `.proto` file says `stream`.
 ///
@@ -36,6 +33,12 @@ type Next<T> = Poll<Option<Result<T, Status>>>;
 /// A stream that breaks off ends with the producer's own status, with `EINTERNAL` or `ECANCELED` if the producer panicked or was
 /// dropped, or with the reason why the connection broke. If a handler fails before it has read or returned a message, the call
 /// itself fails. Its later errors arrive on the stream.
+///
+/// # Attachments and files
+///
+/// Each message may have an attachment, which is sent and received without a copy, as that of a call is. [`Self::attach`] adds them,
+/// and [`Self::with_attachments`] reads them. [`FileRange::into_stream`](crate::FileRange::into_stream) sends a file in that way, and
+/// [`Self::write_to`] receives one.
 ///
 /// # Timeouts and limits
 ///
@@ -86,7 +89,7 @@ type Next<T> = Poll<Option<Result<T, Status>>>;
 /// ```
 pub struct Streaming<T> {
     /// `None` after the end.
-    items: Option<Items<T>>,
+    items: Option<Pin<Box<dyn Source<T>>>>,
     response: Option<Box<RawResponse>>,
     late: Option<Arc<LateMetadata>>,
     slice: TimeSlice,
@@ -116,8 +119,12 @@ impl<T> Streaming<T> {
     ///
     /// The stream is polled where the handler ran, and must not block.
     pub fn new(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
+        Self::of(Box::pin(messages))
+    }
+
+    fn of(items: Pin<Box<dyn Source<T>>>) -> Self {
         Self {
-            items: Some(Box::pin(messages)),
+            items: Some(items),
             response: None,
             late: None,
             slice: TimeSlice::default(),
@@ -181,15 +188,70 @@ impl<T> Streaming<T> {
         T: 'static,
     {
         let mut stopping = context.stopping();
-        Self::poll_fn(move |cx| match Pin::new(&mut stopping).poll(cx) {
+        Self::attaching(move |beside, cx| match Pin::new(&mut stopping).poll(cx) {
             Poll::Ready(()) => Poll::Ready(Some(Err(Status::new(Code::ELOGOFF, "the server is stopping")))),
-            Poll::Pending => Pin::new(&mut self).poll_next(cx),
+            Poll::Pending => self.poll_beside(beside, cx),
         })
     }
 
     /// Passes on what a function yields.
-    pub(crate) fn poll_fn(next: impl FnMut(&mut Context<'_>) -> Next<T> + Send + 'static) -> Self {
-        Self::new(PollFn(next))
+    pub(crate) fn poll_fn(mut next: impl FnMut(&mut Context<'_>) -> Next<T> + Send + 'static) -> Self {
+        Self::attaching(move |_, cx| next(cx))
+    }
+
+    /// The same for a function that may give each message an attachment.
+    pub(crate) fn attaching(next: impl FnMut(&mut Beside<'_>, &mut Context<'_>) -> Next<T> + Send + 'static) -> Self {
+        Self::of(Box::pin(SourceFn(next)))
+    }
+
+    /// Passes on what a function makes of these messages. The result keeps what this stream knows of its call.
+    pub(super) fn adapt<U>(
+        mut self,
+        mut next: impl FnMut(&mut Self, &mut Beside<'_>, &mut Context<'_>) -> Next<U> + Send + 'static,
+    ) -> Streaming<U>
+    where
+        T: 'static,
+    {
+        let (response, late, batches) = (self.response.take(), self.late.take(), self.batches.take());
+        Streaming { response, late, batches, ..Streaming::attaching(move |beside, cx| next(&mut self, beside, cx)) }
+    }
+
+    /// Like [`Self::adapt`], for a function that leaves a message as it is if its sender may write it itself.
+    pub(super) fn adapt_queued(
+        mut self,
+        next: impl FnMut(&mut Self, &mut Beside<'_>, &mut Context<'_>) -> Next<T> + Send + 'static,
+    ) -> Self
+    where
+        T: 'static,
+    {
+        Self { sender: self.sender.take(), ..self.adapt(next) }
+    }
+
+    /// Takes the next message. Its attachment goes into `beside`, which must have none.
+    #[inline]
+    pub(crate) fn poll_beside(&mut self, beside: &mut Beside<'_>, cx: &mut Context<'_>) -> Next<T> {
+        let Self { items: Some(items), slice, .. } = self else { return Poll::Ready(None) };
+        ready!(slice.poll(cx));
+        let item = ready!(slice.after(items.as_mut().poll_source(beside, cx)));
+        if !matches!(item, Some(Ok(_))) {
+            self.items = None;
+        }
+        load::with_load(load::HandlerLoad::note_message);
+        Poll::Ready(item)
+    }
+
+    /// Takes the next message for a reader that would lose an attachment. One ends the stream with an error that has this `remedy`.
+    #[inline]
+    pub(super) fn poll_plain(&mut self, remedy: &str, cx: &mut Context<'_>) -> Next<T> {
+        let mut beside = Beside::default();
+        let next = self.poll_beside(&mut beside, cx);
+        if beside.attachment.is_empty() || !matches!(next, Poll::Ready(Some(Ok(_)))) {
+            return next;
+        }
+        std::hint::cold_path();
+        self.items = None;
+        let text = format!("a message of the stream has an attachment, {remedy}");
+        Poll::Ready(Some(Err(Status::failed_precondition(text))))
     }
 
     /// Decodes the messages that a function yields.
@@ -224,7 +286,8 @@ impl<T> Streaming<T> {
     ///
     /// # Errors
     ///
-    /// The status with which the producer failed, or why the stream broke. It comes once, and then `None`.
+    /// The status with which the producer failed, or why the stream broke. It comes once, and then `None`. A message with an attachment
+    /// ends the stream with `FailedPrecondition`, because it needs [`Self::with_attachments`].
     ///
     /// # Cancel safety
     ///
@@ -273,28 +336,8 @@ impl<T> Stream for Streaming<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Self { items: Some(items), slice, .. } = &mut *self else { return Poll::Ready(None) };
-        ready!(slice.poll(cx));
-        let item = ready!(slice.after(items.as_mut().poll_next(cx)));
-        if !matches!(item, Some(Ok(_))) {
-            self.items = None;
-        }
-        load::with_load(load::HandlerLoad::note_message);
-        Poll::Ready(item)
+        self.poll_plain("which this reader would lose: use `with_attachments` or `write_to`", cx)
     }
 }
 
 debug!(Streaming<T>, |this| ended: this.items.is_none());
-
-struct PollFn<F>(F);
-
-/// Nothing points into the function.
-impl<F> Unpin for PollFn<F> {}
-
-impl<T, F: FnMut(&mut Context<'_>) -> Poll<Option<T>>> Stream for PollFn<F> {
-    type Item = T;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
-        self.0(cx)
-    }
-}

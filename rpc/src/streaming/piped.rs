@@ -140,7 +140,7 @@ pub(crate) fn batches<T: Message>(
     move |cx| {
         let (mut batch, mut count) = (MessageBatch::default(), 0);
         while count < MESSAGES && batch.size() < BYTES {
-            match Pin::new(&mut messages).poll_next(cx) {
+            match messages.poll_plain("which only brpc's protocol carries: use a `bytes` field", cx) {
                 Poll::Ready(Some(Ok(message))) => {
                     if count == 0 {
                         batch.reserve(expected);

@@ -82,12 +82,22 @@ pub struct StreamSender<T> {
     slice: TimeSlice,
     state: Arc<SenderState<T>>,
     produced: Produced,
+    takes_turns: bool,
 }
 
 impl<T> StreamSender<T> {
     pub(super) fn new(messages: mpsc::Sender<T>) -> (Self, Arc<SenderState<T>>) {
         let state = Arc::new(SenderState { end: OnceLock::new(), destination: OnceLock::new() });
-        (Self { messages, slice: TimeSlice::default(), state: state.clone(), produced: Produced::default() }, state)
+        (
+            Self {
+                messages,
+                slice: TimeSlice::default(),
+                state: state.clone(),
+                produced: Produced::default(),
+                takes_turns: true,
+            },
+            state,
+        )
     }
 
     /// Sends a message. Waits until there is room for it. Success does not mean that it has left the process.
@@ -110,10 +120,17 @@ impl<T> StreamSender<T> {
         Ok(())
     }
 
+    /// Sends this message and all later ones through the queue, so that its reader sees them. That reader may make several messages of
+    /// one, after which the stream's count would no longer say whether the queue has been written.
+    pub(crate) async fn send_queued(&mut self, message: T) -> Result<(), Status> {
+        self.takes_turns = false;
+        self.send(message).await
+    }
+
     #[inline]
     fn send_in_turn(&mut self, message: &T) -> bool {
         let is_idle = self.messages.capacity() == self.messages.max_capacity() && !self.messages.is_closed();
-        let Some(to) = self.state.destination.get().filter(|_| is_idle) else { return false };
+        let Some(to) = self.state.destination.get().filter(|_| is_idle && self.takes_turns) else { return false };
         to.stream.upgrade().is_some_and(|stream| stream.send_in_turn(&mut self.produced, || (to.encode)(message)))
     }
 

@@ -104,16 +104,16 @@ impl ServedStream {
         let requests = match &mut self.carrier {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
-                decoded(hold, move |cx| {
+                decoded(hold, move |attachment, cx| {
                     check(cx)?;
                     response
                         .take()
                         .map_or(Ok(()), |response| response.respond(&reader.owner, ResponseParts::default))?;
-                    reader.poll_pieces(cx)
+                    reader.poll_pieces(attachment, cx)
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
-                decoded(hold, move |cx| {
+                decoded(hold, move |_, cx| {
                     check(cx)?;
                     Pin::new(&mut bytes).poll_next(cx)
                 })
@@ -172,15 +172,17 @@ impl ServedStream {
     }
 }
 
-/// Decodes the requests that `next` yields. With a `hold`, each one counts until the handler asks for the one after it.
+/// Decodes the requests that `next` yields, beside their attachments. With a `hold`, each one counts until the handler asks for the one after it.
 fn decoded<In: Message + Default + 'static, M: Into<Segments>>(
-    hold: Option<Box<dyn Hold>>,
-    mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<M, Status>>> + Send + 'static,
+    mut hold: Option<Box<dyn Hold>>,
+    mut next: impl FnMut(&mut Segments, &mut Context<'_>) -> Poll<Option<Result<M, Status>>> + Send + 'static,
 ) -> Streaming<In> {
-    let Some(mut hold) = hold else { return Streaming::decode(decode_streamed_request, next) };
-    Streaming::decode(decode_streamed_request, move |cx| {
-        hold.release();
-        let message = ready!(next(cx)).map(|message| message.map(Into::into));
-        Poll::Ready(message.map(|message| message.and_then(|message| hold.take(&message).map(|()| message))))
+    Streaming::attaching(move |beside, cx| {
+        hold.iter_mut().for_each(|hold| hold.release());
+        Poll::Ready(ready!(next(&mut beside.attachment, cx)).map(|message| {
+            let message = message?.into();
+            hold.iter_mut().try_for_each(|hold| hold.take(&message))?;
+            decode_streamed_request(message)
+        }))
     })
 }

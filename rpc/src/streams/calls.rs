@@ -84,7 +84,7 @@ impl StreamCore {
         if !message.is_empty() {
             let mut cx = Context::from_waker(Waker::noop());
             // There is room: this is the only message.
-            let written = self.lock().poll_write(&mut Some(message.into()), true, self, &mut cx);
+            let written = self.lock().poll_write(&mut Some(message.into()), 0, true, self, &mut cx);
             if !matches!(written, Poll::Ready(Ok(()))) {
                 return self.reset();
             }

@@ -38,13 +38,18 @@ impl StreamState {
 }
 
 impl StreamCore {
-    /// Takes the next message for the application, and tells the peer when that has made enough room.
+    /// Takes the next message for the application, and tells the peer when that has made enough room. `attachment` must be empty.
     #[inline(always)]
-    pub(super) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
-        let message = state.received.pop()?;
-        state.wire.consume(message.len());
+    pub(super) fn take_message(
+        self: &Arc<Self>,
+        state: &mut StreamState,
+        attachment: &mut Segments,
+    ) -> Option<Segments> {
+        let message = state.received.pop(attachment)?;
+        let len = message.len() + attachment.len();
+        state.wire.consume(len);
         state.grants.note_taken();
-        state.windows.on_consumed(message.len());
+        state.windows.on_consumed(len);
         if let Some(feedback) = state.wire.poll_feedback() {
             self.review_window(state);
             self.tell(state, &feedback);
@@ -112,7 +117,7 @@ impl StreamCore {
     #[inline(never)]
     fn send_long(self: &Arc<Self>, state: &mut StreamState, message: Segments) -> bool {
         // The outbox is empty, so this registers no waker.
-        let written = state.poll_write(&mut Some(message), true, self, &mut Context::from_waker(Waker::noop()));
+        let written = state.poll_write(&mut Some(message), 0, true, self, &mut Context::from_waker(Waker::noop()));
         self.flush_or_drain(state);
         matches!(written, Poll::Ready(Ok(())))
     }
@@ -132,6 +137,13 @@ impl StreamCore {
             state.writer = Some(cx.waker().clone());
         }
         state.end.is_none() && state.outbox.is_empty()
+    }
+
+    /// The free part of the window. If there is none, the writer is woken when the reader makes some.
+    pub(crate) fn room(&self, cx: &Context<'_>) -> u64 {
+        let mut state = self.lock();
+        state.writer = Some(cx.waker().clone());
+        state.wire.room()
     }
 
     /// Returns true if the producer may be asked for a message that cannot leave at once.

@@ -22,7 +22,7 @@ impl Streams {
     pub(super) fn push(self: &Arc<Self>) -> Result<Arc<StreamCore>, Status> {
         let stream_id = FIRST_ID + self.new_id();
         let client =
-            StreamSettings { stream_id, need_feedback: true, writable: true, extra_stream_ids: Vec::new(), ends: true };
+            StreamSettings { stream_id, need_feedback: true, writable: true, ends: true, ..StreamSettings::default() };
         self.open_as(stream_id, self.config, 0, Some(&client))
     }
 

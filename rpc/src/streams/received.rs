@@ -175,6 +175,8 @@ pub(super) struct Received {
 
 enum Entry {
     Message(Segments),
+    /// A message and its attachment.
+    Attached(Box<(Segments, Segments)>),
     /// The rest of a valid pack. It keeps its cost until its last message is taken.
     Pack(Bytes),
 }
@@ -222,6 +224,11 @@ impl Received {
         self.push_entry(Entry::Message(message), 1);
     }
 
+    /// Does the same for a message and its attachment.
+    pub(super) fn push_attached(&mut self, parts: Box<(Segments, Segments)>) {
+        self.push_entry(Entry::Attached(parts), 1);
+    }
+
     /// Adds a valid pack, which was the last frame.
     pub(super) fn push_pack(&mut self, pack: Bytes, messages: usize) {
         self.push_entry(Entry::Pack(pack), messages);
@@ -239,10 +246,15 @@ impl Received {
         }
     }
 
+    /// Takes the next message. If it has an attachment, that goes into `attachment`.
     #[inline]
-    pub(super) fn pop(&mut self) -> Option<Segments> {
+    pub(super) fn pop(&mut self, attachment: &mut Segments) -> Option<Segments> {
         let (message, is_last) = match &mut self.entries.front_mut()?.0 {
             Entry::Message(message) => (std::mem::take(message), true),
+            Entry::Attached(parts) => {
+                std::mem::swap(attachment, &mut parts.1);
+                (std::mem::take(&mut parts.0), true)
+            }
             Entry::Pack(rest) => (pack::take_first(rest).into(), rest.is_empty()),
         };
         if is_last {

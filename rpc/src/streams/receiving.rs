@@ -18,9 +18,15 @@ pub(crate) enum Next {
 }
 
 impl StreamCore {
-    /// Takes the next message, or says how the messages have ended. `waiting` belongs to the reader.
+    /// Takes the next message, or says how the messages have ended. `waiting` belongs to the reader, and the empty
+    /// `attachment` gets that of the message.
     #[inline]
-    pub(crate) fn poll_next(self: &Arc<Self>, waiting: &mut Waiting, cx: &Context<'_>) -> Poll<Next> {
+    pub(crate) fn poll_next(
+        self: &Arc<Self>,
+        waiting: &mut Waiting,
+        attachment: &mut Segments,
+        cx: &Context<'_>,
+    ) -> Poll<Next> {
         let mut state = self.lock();
         if state.received.len() == 0 {
             state.windows.on_wait();
@@ -33,7 +39,7 @@ impl StreamCore {
             }
             state = self.lock();
         }
-        let next = self.poll_arrived(&mut state, cx);
+        let next = self.poll_arrived(&mut state, attachment, cx);
         drop(state);
         if next.is_ready() {
             *waiting = Waiting::default();
@@ -43,8 +49,13 @@ impl StreamCore {
 
     /// Both steps are under one lock, or a message could come in between and wake nobody.
     #[inline]
-    fn poll_arrived(self: &Arc<Self>, state: &mut StreamState, cx: &Context<'_>) -> Poll<Next> {
-        match self.take_message(state) {
+    fn poll_arrived(
+        self: &Arc<Self>,
+        state: &mut StreamState,
+        attachment: &mut Segments,
+        cx: &Context<'_>,
+    ) -> Poll<Next> {
+        match self.take_message(state, attachment) {
             Some(message) => Poll::Ready(Next::Message(message)),
             None => state.poll_end(cx).map(Next::End),
         }

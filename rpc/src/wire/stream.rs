@@ -14,6 +14,9 @@
 //! everything that has arrived. If the writer has announced its window, the reader postpones the latter report until the
 //! writer may need it. Otherwise each message of an interactive stream would cost a second frame.
 //!
+//! **An attachment** is the end of its message, and counts with it for all limits. Only the kind of its frames tells it apart. A writer sends
+//! one only if the reader's settings allow that.
+//!
 //! **Closing** ends both directions. Messages that have arrived by then are still delivered. If both sides are ucrpc,
 //! they can end one direction alone, and say whether its messages are complete: see [`StreamFrameKind::End`].
 
@@ -30,6 +33,7 @@ use thiserror::Error;
 pub(crate) use self::batches::BATCH;
 use self::batches::{Batching, OFFER};
 use self::config::AHEAD;
+pub(crate) use self::frames::ATTACHMENT;
 pub use self::{config::StreamConfig, frames::DataFrames};
 use super::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
 
@@ -48,6 +52,8 @@ pub enum StreamEvent {
     Response(Bytes),
     /// A whole message. Call [`Stream::consume`] when the application has taken it.
     Message(Segments),
+    /// The same with an attachment, which must be consumed too.
+    Attached(Box<(Segments, Segments)>),
     /// There is room in the window again.
     Writable,
     /// The peer will write no more. The data says why: see [`StreamFrameKind::End`].
@@ -129,6 +135,7 @@ struct Peer {
     need_feedback: bool,
     reads: bool,
     ends: bool,
+    attachments: bool,
     /// What messages and ends for it name as their source.
     source: Option<i64>,
     /// Its window, or 0 if it has not announced that.
@@ -163,6 +170,8 @@ pub struct Stream {
     batching: Batching,
     partial: Segments,
     partial_len: usize,
+    /// The bytes of `partial` that are its attachment.
+    attached_len: usize,
 }
 
 impl Stream {
@@ -193,6 +202,7 @@ impl Stream {
             batching: Batching::Off,
             partial: Segments::new(),
             partial_len: 0,
+            attached_len: 0,
         }
     }
 
@@ -216,6 +226,7 @@ impl Stream {
             writable: reads,
             extra_stream_ids: Vec::new(),
             ends: true,
+            attachments: self.config.attachments,
         }
     }
 
@@ -228,6 +239,7 @@ impl Stream {
                 need_feedback: peer.need_feedback,
                 reads: peer.writable,
                 ends: peer.ends,
+                attachments: peer.attachments,
                 source: Some(self.id),
                 window: 0,
             });
@@ -282,13 +294,15 @@ impl Stream {
         if self.phase == Phase::Closed {
             return Ok(StreamEvent::None);
         }
-        let carries = [StreamFrameKind::Data, StreamFrameKind::End].contains(&meta.kind);
+        let carries = [StreamFrameKind::Data, StreamFrameKind::End, ATTACHMENT].contains(&meta.kind);
         if !carries && !data.is_empty() {
             self.phase = Phase::Closed;
             return Err(StreamError::UnexpectedData { len: data.len() });
         }
         let result = match meta.kind {
+            StreamFrameKind::Data if self.attached_len > 0 => Err(StreamError::Unfinished),
             StreamFrameKind::Data => self.handle_data(meta.has_continuation == Some(true), data),
+            ATTACHMENT => self.handle_attachment(meta.has_continuation == Some(true), data),
             StreamFrameKind::Feedback => self.handle_feedback(meta.consumed_size.unwrap_or(0)),
             StreamFrameKind::End if data.len() > self.config.max_message => {
                 Err(StreamError::MessageTooLong { limit: self.config.max_message })
@@ -313,6 +327,7 @@ impl Stream {
         event
     }
 
+    #[inline(always)]
     fn handle_data(&mut self, more: bool, data: Bytes) -> Result<StreamEvent, StreamError> {
         let is_response = self.phase == Phase::Opening;
         self.partial_len += data.len();
@@ -333,6 +348,22 @@ impl Stream {
         };
         self.partial_len = 0;
         Ok(if is_response { StreamEvent::Response(message.into_bytes()) } else { StreamEvent::Message(message) })
+    }
+
+    #[inline(never)]
+    fn handle_attachment(&mut self, more: bool, data: Bytes) -> Result<StreamEvent, StreamError> {
+        if !self.config.attachments || self.phase == Phase::Opening {
+            return Err(StreamError::UnexpectedData { len: data.len() });
+        }
+        self.attached_len += data.len();
+        let StreamEvent::Message(mut rest) = self.handle_data(more, data)? else { return Ok(StreamEvent::None) };
+        let message = rest.split_to(rest.len() - std::mem::take(&mut self.attached_len));
+        Ok(StreamEvent::Attached(Box::new((message, rest))))
+    }
+
+    /// Returns true if messages for the peer may have attachments.
+    pub(crate) fn may_attach(&self) -> bool {
+        self.peer.is_some_and(|peer| peer.attachments)
     }
 
     /// Counts `len` bytes of messages that have arrived.
@@ -458,6 +489,12 @@ impl Stream {
             has_continuation: Some(false),
             ..StreamFrameMeta::new(StreamFrameKind::Data, peer.id, peer.source)
         }
+    }
+
+    /// The free part of the window. If there is none, the report that makes some leads to a [`StreamEvent::Writable`].
+    pub(crate) fn room(&mut self) -> u64 {
+        let window = if self.config.window == 0 { u64::MAX } else { self.config.window };
+        if self.has_room() { window - self.unacknowledged() } else { 0 }
     }
 
     /// The free part of the window, if the peer reads and this side's limits allow a frame of `len` bytes.

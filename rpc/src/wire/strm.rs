@@ -30,10 +30,15 @@ pub struct StreamSettings {
     pub extra_stream_ids: Vec<i64>,
     /// The sender understands the frame that ends one direction of a stream. An extension of ucrpc, which brpc skips.
     pub ends: bool,
+    /// The sender reads attachments on the stream's messages. This is an extension of ucrpc, too.
+    pub attachments: bool,
 }
 
 /// The number of the field for [`StreamSettings::ends`].
 const ENDS_FIELD: u32 = 2047;
+
+/// The number of the field for [`StreamSettings::attachments`].
+const ATTACHMENTS_FIELD: u32 = 2045;
 
 impl StreamSettings {
     pub(super) fn decode(bytes: &[u8], limits: &Limits) -> Result<Self, MetaError> {
@@ -53,6 +58,7 @@ impl StreamSettings {
                 }
                 4 => settings.add_stream(reader.number(field)? as i64, limit)?,
                 ENDS_FIELD => settings.ends = reader.number(field)? != 0,
+                ATTACHMENTS_FIELD => settings.attachments = reader.number(field)? != 0,
                 _ => reader.skip(field)?,
             }
         }
@@ -70,6 +76,7 @@ impl StreamSettings {
 
     pub(super) fn write(&self, out: &mut Writer<'_>) {
         out.unless_zero(ENDS_FIELD, self.ends);
+        out.unless_zero(ATTACHMENTS_FIELD, self.attachments);
         for &id in self.extra_stream_ids.iter().rev() {
             out.number(4, id);
         }

@@ -26,6 +26,8 @@ pub struct StreamConfig {
     pub(crate) wide_window: u64,
     /// The program has not set the window, not even to its default.
     pub(crate) grows: bool,
+    /// This side reads attachments. A stream of bytes does not.
+    pub(crate) attachments: bool,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
@@ -38,6 +40,13 @@ impl StreamConfig {
         self.window = window;
         self.grows = false;
         self
+    }
+
+    /// The same limits for a method that is declared with `stream`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_attachments(self) -> Self {
+        Self { attachments: true, ..self }
     }
 
     /// Allows messages of up to `bytes`, if that is more than the default.
@@ -65,6 +74,7 @@ impl Default for StreamConfig {
             max_segment: 1 << 20,
             wide_window: 0,
             grows: true,
+            attachments: false,
         }
     }
 }

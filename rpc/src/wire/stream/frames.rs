@@ -1,6 +1,9 @@
 //! Cuts a stream's message into frames.
 
-use crate::wire::{Segments, StreamFrameMeta};
+use crate::wire::{Segments, StreamFrameKind, StreamFrameMeta};
+
+/// The kind of the frames with a message's attachment. They follow its data frames, if it has any, as their continuation.
+pub(crate) const ATTACHMENT: StreamFrameKind = StreamFrameKind::Other(111);
 
 /// The frames of one message.
 #[derive(Debug)]
@@ -14,6 +17,18 @@ pub struct DataFrames {
 impl DataFrames {
     pub(super) fn new(meta: StreamFrameMeta, message: Segments, max_segment: usize) -> Self {
         Self { meta, rest: Some(message), max_segment: max_segment.max(1) }
+    }
+
+    /// Gives the last `attached` bytes frames of their own, of up to `max_frame` bytes. So an attachment is the body of a frame, as in a call.
+    pub(crate) fn with_attachment(
+        mut self,
+        attached: usize,
+        max_frame: usize,
+    ) -> impl Iterator<Item = (StreamFrameMeta, Segments)> {
+        let mut attachment = self.rest.take().unwrap_or_default();
+        self.rest = Some(attachment.split_to(attachment.len() - attached)).filter(|message| !message.is_empty());
+        let last = Self::new(StreamFrameMeta { kind: ATTACHMENT, ..self.meta }, attachment, max_frame);
+        self.map(|(meta, data)| (StreamFrameMeta { has_continuation: Some(true), ..meta }, data)).chain(last)
     }
 }
 
