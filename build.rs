@@ -2,10 +2,7 @@
 
 fn main() -> std::io::Result<()> {
     let path = |name| format!("examples/proto/{name}.proto");
-    ucrpc_build::compile_protos(
-        &["blockstore", "echo", "metadata", "store", "weights"].map(path),
-        &["examples/proto"],
-    )?;
+    ucrpc_build::compile_protos(&["blockstore", "echo", "files", "metadata", "store"].map(path), &["examples/proto"])?;
     // JSON and gRPC's reflection need the descriptors. `include_proto!()` includes the packages of this last call.
     ucrpc_build::configure().descriptors(true).compile(&["hello", "words"].map(path), &["examples/proto"])
 }

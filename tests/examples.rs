@@ -12,13 +12,19 @@ use std::{
 
 use rustix::process::Signal;
 use testkit::process::Process;
-use ucrpc::{Channel, Code};
+use ucrpc::{Channel, Code, GrpcCode};
 
 #[allow(unreachable_pub, reason = "generated code is public")]
 mod api {
     ucrpc::include_proto!("blockstore");
 }
 use api::{GetRequest, ListRequest, PutRequest, block_store_client::BlockStoreClient};
+
+#[allow(unreachable_pub, reason = "generated code is public")]
+mod files {
+    ucrpc::include_proto!("files");
+}
+use files::{Range, files_client::FilesClient};
 
 /// Runs the tests of this example with those of this file, which saves linking one more program.
 #[path = "../examples/testing.rs"]
@@ -300,33 +306,23 @@ fn a_replica_that_reaches_no_other_one_claims_neither_that_a_list_is_complete_no
 }
 
 #[test]
-fn weights_arrive_complete_even_through_the_gateway() {
+fn files_arrive_complete_even_through_the_gateway() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();
-    // Not a multiple of a piece.
-    let model: Vec<u8> = (0..(20 << 20) + 7_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-    std::fs::write(path("model"), &model).expect("a file");
-    let inside = format!("unix://{}", path("inside.sock"));
-    let outside = format!("unix://{}", path("outside.sock"));
-    let server = Running::start(example("weights").args(["serve", &inside, &path("model")]), "listening");
-    let mappings = std::fs::read_to_string(format!("/proc/{}/maps", server.child.id())).expect("it runs");
-    assert!(mappings.lines().any(|line| line.contains(" rw-p") && line.ends_with("/model")), "{mappings}");
+    let model = testkit::calls::bytes_of(1, (20 << 20) + 7);
+    std::fs::create_dir(path("served")).expect("a folder");
+    std::fs::write(path("served/model"), &model).expect("a file");
+    let [inside, outside] = ["inside.sock", "outside.sock"].map(|name| format!("unix://{}", path(name)));
+    let _server = Running::start(example("files").args(["serve", &inside, &path("served")]), "listening");
+
+    let said = text(&example("files").args(["get", &inside, "model", &path("copy")]).output().expect("it starts"));
+    assert!(said.starts_with(&format!("{} bytes over unix", model.len())), "{said}");
+    assert!(std::fs::read(path("copy")).expect("a file") == model, "the copy differs");
+
     let _gateway = Running::start(example("gateway").args([&outside, &inside]), "listening");
-    for address in [&inside, &outside] {
-        let said = text(&example("weights").args(["load", address, &path("copy")]).output().expect("it starts"));
-        assert!(said.starts_with(&format!("{} bytes over unix", model.len())), "{said}");
-        assert!(std::fs::read(path("copy")).expect("a file") == model, "the copy differs");
-        std::fs::remove_file(path("copy")).expect("a file");
-    }
-    std::fs::write(path("copy"), [0; 9000]).expect("a file");
-    text(
-        &example("weights")
-            .args(["patch", &outside, &path("copy"), "5000..9000", "0..100"])
-            .output()
-            .expect("it starts"),
-    );
-    assert!(std::fs::read(path("copy")).expect("a file") == [&model[..100], &[0; 4900], &model[5000..9000]].concat());
-    // A load into the file that is served does not change the server's mapping.
-    text(&example("weights").args(["load", &inside, &path("model")]).output().expect("it starts"));
-    assert!(std::fs::read(path("model")).expect("a file") == model, "the model has changed");
+    let client = FilesClient::new(Channel::builder(outside).timeout(LIMIT).connect_lazy().expect("an address"));
+    let read = |name: &str| client.read(Range { name: name.into(), start: 5, end: None }).blocking();
+    assert!(read("model").expect("a block").attachment() == &model[5..], "the block differs");
+    let kinds = ["other", "../copy", &path("copy")].map(|name| read(name).expect_err("no such file").kind());
+    assert_eq!(kinds, [GrpcCode::NotFound, GrpcCode::InvalidArgument, GrpcCode::InvalidArgument]);
 }

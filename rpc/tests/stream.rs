@@ -250,15 +250,15 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_frames_never_panic(frames in vec((0..6_i32, any::<Option<bool>>(), any::<Option<i64>>(), 0..40_usize), 0..50),
+    fn arbitrary_frames_never_panic(frames in vec((0..7_i32, any::<Option<bool>>(), any::<Option<i64>>(), 0..40_usize), 0..50),
                                     client: bool) {
-        let mut stream = Stream::client(1, config(50));
+        let mut stream = Stream::client(1, config(50).with_attachments());
         if !client {
             stream.connect(&StreamSettings { stream_id: 9, need_feedback: true, writable: true, ..StreamSettings::default() });
         }
         for (kind, has_continuation, consumed_size, len) in frames {
             let kinds = [StreamFrameKind::Rst, StreamFrameKind::Close, StreamFrameKind::Data, StreamFrameKind::Feedback,
-                         StreamFrameKind::Data, StreamFrameKind::Other(77)];
+                         StreamFrameKind::Data, StreamFrameKind::Other(77), StreamFrameKind::Other(111)];
             let meta = StreamFrameMeta { has_continuation, consumed_size, ..StreamFrameMeta::new(kinds[kind as usize], 1, None) };
             let _ = stream.handle_frame(&meta, vec![0; len].into());
             let _ = stream.write(vec![0; len].into()).map(Iterator::count);

@@ -9,10 +9,12 @@
 mod clock;
 mod history;
 mod network;
+mod order;
 mod script;
 mod service;
 mod settings;
 mod sockets;
+mod typed;
 mod world;
 
 use std::ops::Range;

@@ -10,12 +10,14 @@ use testkit::echo::{EchoClient, EchoRequest};
 use tokio::sync::oneshot;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::transport::spawn_local;
-use ucrpc::{MemoryRegion, Status, Streaming};
+use ucrpc::{MemoryRegion, Status};
 
 use crate::clock;
 use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
-use crate::service::{ORDER, Order, PIECE, content, sleep};
+use crate::order::{Carrier, Order, content, sleep};
+use crate::service::ORDER;
 use crate::settings::{Act, one_in, time};
+use crate::typed;
 use crate::world::{AMPLE, GRACE, World};
 
 const STEPS: usize = 60;
@@ -49,6 +51,10 @@ pub(crate) struct Script {
 
 fn length() -> usize {
     fastrand::choice([20_000, 140_000, 140_000, 300_000, 600_000]).unwrap()
+}
+
+fn carrier() -> Carrier {
+    fastrand::choice(Carrier::ALL).unwrap()
 }
 
 /// `None` if `future` is not ready in time.
@@ -118,7 +124,10 @@ impl Script {
     fn call(self: &Rc<Self>, up: usize, down: usize, wait: Duration) {
         let repeatable = one_in(2).then(|| one_in(3));
         let (number, timeout) = self.begin(false, repeatable == Some(true));
-        let request = EchoRequest::from(Order { call: number, answer: down, wait, log: None });
+        // A handler that waits would bring a concurrent server's workers into play.
+        let reads_file = down > 0 && !self.world.settings.is_concurrent && one_in(3);
+        let carrier = if reads_file { Carrier::File } else { Carrier::Message };
+        let request = EchoRequest::from(Order { call: number, answer: down, wait, log: None, carrier });
         let mut call = self.client.echo(request.clone()).timeout(timeout);
         if up > 0 {
             call = call.attachment(self.world.witness.attachment(number, up));
@@ -144,25 +153,21 @@ impl Script {
 
     fn download(self: &Rc<Self>) {
         let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
-        let call = self.client.list(Order { call: number, answer: count, ..Order::default() }.into()).timeout(timeout);
+        let order = Order { call: number, answer: count, carrier: carrier(), ..Order::default() };
         // The mark must have no effect on a stream.
-        let call = call.repeatable(fastrand::bool());
-        self.follow(number, timeout, async move {
-            let mut all = call.await?;
-            for at in 0..=count {
-                let payload = all.next().await.transpose()?.map(|message| message.payload);
-                assert!(payload == (at < count).then(|| content(at, PIECE)), "guarantee 1: a download is wrong");
-            }
-            Ok(())
-        });
+        let call = self.client.list(order.into()).timeout(timeout).repeatable(fastrand::bool());
+        self.follow(number, timeout, async move { typed::check(order, call.await?, |it| it.payload).await });
     }
 
     fn upload(self: &Rc<Self>) {
         let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
         let stall = if self.world.settings.has_small_quota { STALL } else { Duration::ZERO };
-        let order = Order { call: number, answer: count, wait: stall + time(22), log: None };
-        let pieces = (0..count).map(|at| Ok(EchoRequest { payload: content(at, PIECE), ..EchoRequest::default() }));
-        let call = self.client.join(Streaming::iter(pieces)).metadata(ORDER, EchoRequest::from(order).payload);
+        let order = Order { call: number, answer: count, wait: stall + time(22), log: None, carrier: carrier() };
+        let message = |payload| EchoRequest { payload, ..EchoRequest::default() };
+        let call = self
+            .client
+            .join(typed::messages(order, self.world.witness.attachments(), message))
+            .metadata(ORDER, EchoRequest::from(order).payload);
         let call = call.timeout(timeout).repeatable(fastrand::bool());
         self.follow(number, timeout, async move { call.await.map(drop) });
     }

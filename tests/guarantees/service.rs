@@ -1,9 +1,9 @@
 //! The servers' handlers. They check the bytes that arrive, and write down when they start.
 
 use std::future::poll_fn;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -14,55 +14,14 @@ use ucrpc::{CallContext, Dispatcher, Status, Streaming};
 
 use crate::clock;
 use crate::history::{History, Run};
+use crate::order::{Carrier, Order, content, sleep};
+use crate::typed;
 
 /// A poll that takes no time at all would not count as a quick one.
 const TICK: Duration = Duration::from_nanos(1);
 
-/// The length of a typed stream's messages.
-pub(crate) const PIECE: usize = 70_000;
-
 /// The key of the metadata that has an upload's [`Order`].
 pub(crate) const ORDER: &str = "order-bin";
-
-/// Bytes that differ with the `number`. Their period is odd, so a piece in the wrong place shows.
-pub(crate) fn content(number: usize, len: usize) -> Bytes {
-    static ALL: LazyLock<Bytes> = LazyLock::new(|| {
-        let mut random = fastrand::Rng::with_seed(1);
-        Vec::from_iter((0..4099).map(|_| random.u8(..))).repeat(150).into()
-    });
-    ALL.slice(number % 4099..).slice(..len)
-}
-
-pub(crate) async fn sleep(time: Duration) {
-    Dispatcher::current().unwrap().sleep_until(Instant::now() + time).await;
-}
-
-/// What a call asks of its handler.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Order {
-    pub(crate) call: usize,
-    /// The bytes of the response's attachment, or the messages of a typed stream.
-    pub(crate) answer: usize,
-    pub(crate) wait: Duration,
-    /// The number of the byte stream that the call opens.
-    pub(crate) log: Option<usize>,
-}
-
-impl From<Order> for EchoRequest {
-    fn from(Order { call, answer, wait, log }: Order) -> Self {
-        let numbers = [call, answer, wait.as_micros() as usize, log.unwrap_or(usize::MAX)];
-        Self { payload: numbers.map(usize::to_le_bytes).concat().into(), ..Self::default() }
-    }
-}
-
-impl Order {
-    /// `None` for a call that is no part of the script.
-    fn of(request: &EchoRequest) -> Option<Self> {
-        let [call, answer, wait, log] =
-            <[_; 4]>::try_from(request.payload.as_chunks().0).ok()?.map(usize::from_le_bytes);
-        Some(Self { call, answer, wait: Duration::from_micros(wait as u64), log: (log != usize::MAX).then_some(log) })
-    }
-}
 
 /// A value that counts until it is dropped.
 struct Counted {
@@ -95,6 +54,12 @@ impl Witness {
         Bytes::from_owner(Counted { bytes: content(call, len), _count: self.held.clone() })
     }
 
+    /// Makes attachments after this borrow has ended.
+    pub(crate) fn attachments(self: &Arc<Self>) -> impl Fn(usize, usize) -> Bytes + use<> {
+        let this = self.clone();
+        move |number, len| this.attachment(number, len)
+    }
+
     /// Takes the messages that are ready.
     fn read_streams(&self) {
         let mut streams = std::mem::take(&mut *self.streams.lock().unwrap());
@@ -122,18 +87,6 @@ impl Witness {
     }
 }
 
-/// Waits after the first message, and then takes the others.
-async fn read_upload(order: Order, mut all: Streaming<EchoRequest>) -> Result<(), Status> {
-    for at in 0..=order.answer {
-        if at == 1 {
-            sleep(order.wait).await;
-        }
-        let payload = all.next().await.transpose()?.map(|message| message.payload);
-        assert!(payload == (at < order.answer).then(|| content(at, PIECE)), "guarantee 1: an upload is wrong");
-    }
-    Ok(())
-}
-
 pub(crate) struct Handler(pub(crate) Arc<Witness>, pub(crate) Dispatcher);
 
 impl Echo for Handler {
@@ -148,7 +101,11 @@ impl Echo for Handler {
         if !order.wait.is_zero() {
             sleep(order.wait).await;
         }
-        cx.set_attachment(witness.attachment(order.call, order.answer));
+        if order.carrier == Carrier::File {
+            cx.attach_file(typed::range(order.call, order.answer)).await?;
+        } else {
+            cx.set_attachment(witness.attachment(order.call, order.answer));
+        }
 
         if let Some(log) = order.log {
             let stream = StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?;
@@ -175,13 +132,13 @@ impl Echo for Handler {
         self.0.begin(order);
         // A task of its own goes on reading when the server has dropped the handler.
         let (done, result) = tokio::sync::oneshot::channel();
-        self.1.spawn_task(move || async move { _ = done.send(read_upload(order, all).await) });
+        self.1.spawn_task(move || async move { _ = done.send(typed::check(order, all, |it| it.payload).await) });
         result.await.unwrap().map(|()| EchoResponse::default())
     }
 
     async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
         clock::advance(TICK);
-        let count = Order::of(&request).inspect(|order| self.0.begin(*order)).map_or(0, |order| order.answer);
-        Ok(Streaming::iter((0..count).map(|at| Ok(EchoResponse { payload: content(at, PIECE) }))))
+        let order = Order::of(&request).inspect(|order| self.0.begin(*order)).unwrap_or_default();
+        Ok(typed::messages(order, self.0.attachments(), |payload| EchoResponse { payload }))
     }
 }

@@ -67,6 +67,7 @@ pub(crate) fn simulate(seed: u64) {
     assert_eq!(world.stopping.get(), 0, "guarantee 5: a graceful stop has not ended");
     assert_eq!(Arc::strong_count(&world.witness.held), 1, "guarantee 5: attachments or handlers are left");
     assert!(script.region.try_alloc(REGION).is_ok(), "guarantee 5: a buffer of `receive_into` has not returned");
+    assert_eq!(ucrpc::raw::__private::file_bytes_held(), 0, "guarantee 5: blocks of files are left");
     let stats = world.server.borrow().as_ref().map(Server::stats).unwrap();
     assert_eq!((stats.running, stats.running_bytes), (0, 0), "guarantee 5: the server still counts calls");
 }
@@ -74,6 +75,7 @@ pub(crate) fn simulate(seed: u64) {
 impl World {
     fn new(settings: Settings) -> Self {
         ucrpc::raw::__private::force_flows(settings.flows);
+        ucrpc::raw::__private::run_file_jobs_with(crate::typed::run_on_disk);
         let config = DispatcherConfig::default().ucx(false).shared_memory(settings.has_faster);
         let pool = PoolConfig::default();
         let pool = if settings.has_small_quota { pool.receive_quota(SMALL_QUOTA) } else { pool };

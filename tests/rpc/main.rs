@@ -13,6 +13,7 @@ mod cluster;
 mod codes;
 mod embedded;
 mod ending;
+mod files;
 mod hostile;
 mod identity;
 mod intercepted;
@@ -65,6 +66,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (EVERYWHERE, |_| true),
     // `tcp` has brpc's frames and `shm` has ucrpc's own. The other backends add nothing to that.
     (&[around::TIMERS, streaming::TIMERS, windows::GENERATED], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
+    (&[files::SHARES], |at| ["tcp", "shm"].contains(&at.name)),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
     (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, loans::OVER_TLS], |at| at.name == "tcp"),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
@@ -84,6 +86,7 @@ const EVERYWHERE: &[&[Case]] = &[
     identity::CASES,
     ending::CASES,
     streaming::CASES,
+    files::CASES,
     layered::CASES,
     streams::CASES,
     windows::CASES,

@@ -93,6 +93,9 @@ const TABLE: &[Row] = &[
 const EAGER_16_KIB: Row =
     Row { shape: Region,   len: 16 * KIB, trips: 2..=2,   sends: 4,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 };
 
+/// The case that streams a file.
+const FILE: &str = "blocks_of_a_file";
+
 impl Row {
     fn name(&self) -> String {
         format!("{:?}_of_{}_bytes", self.shape, self.len).to_lowercase()
@@ -100,7 +103,8 @@ impl Row {
 }
 
 pub fn trials() -> Vec<Trial> {
-    TABLE.iter().map(|row| child::trial(format!("costs/{}", row.name()), ENVIRONMENT)).collect()
+    let names = TABLE.iter().map(Row::name).chain([FILE.to_owned()]);
+    names.map(|name| child::trial(format!("costs/{name}"), ENVIRONMENT)).collect()
 }
 
 /// Returns marked bytes in the memory of this shape, once the card may use it.
@@ -186,9 +190,39 @@ fn check(row: &Row, calls: &[Cost]) {
     assert_eq!(median(|cost| cost.firmware_commands), 2 * keys, "firmware: {calls:?}");
 }
 
+/// A file's blocks, which are the attachments of a stream, take neither a copy nor a registration.
+async fn stream_file() {
+    let (server, client) = store::start(&[], PATIENCE / 2).await;
+    assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
+    client.echo(request(KEEP)).attachment(vec![MARK; MIB]).await.expect("a call");
+
+    let processes = [std::process::id(), server.pid()];
+    let mut passes = Vec::new();
+    for _ in 0..5 {
+        let before = processes.map(Counts::of);
+        let mut blocks = client.list(request(vec![0; 8])).await.expect("a stream").with_attachments();
+        let (mut count, mut len) = (0, 0);
+        while let Some(next) = blocks.next().await {
+            let (_, block) = next.expect("a block");
+            assert!(block.first() == Some(&MARK) && block.last() == Some(&MARK));
+            (count, len) = (count + 1, len + block.len());
+        }
+        assert_eq!(len, 8 * MIB);
+        let [ours, theirs] = [0, 1].map(|side| Counts::of(processes[side]).since(&before[side]));
+        let sum = |name| ours.get(name) + theirs.get(name);
+        let of_ucx = if ucx_pins_targets() { count } else { 0 };
+        passes.push((sum("registrations").saturating_sub(of_ucx), sum("copied_bytes") / MIB as u64));
+    }
+    // The first pass registers the pools' memory, and a later one may make a pool grow.
+    assert!(passes.contains(&(0, 0)), "registrations, and MiB that were copied: {passes:?}");
+}
+
 pub async fn run(name: &str) {
     const CALLS: usize = 7;
 
+    if name == FILE {
+        return stream_file().await;
+    }
     let row = TABLE.iter().find(|row| row.name() == name).expect("a known row");
     let (server, client) = store::start(&[], PATIENCE / 2).await;
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));

@@ -1,8 +1,8 @@
 //! A server in another process, and its client. Both have the README's shape: tokio, `auto://`, and default settings.
 
-use std::{sync::Mutex, time::Duration};
+use std::{io::Write, sync::Mutex, time::Duration};
 
-use ucrpc::{Bytes, CallContext, Channel, MemoryRegion, Server, Status, transport::ListenConfig};
+use ucrpc::{Bytes, CallContext, Channel, FileRange, MemoryRegion, Server, Status, Streaming, transport::ListenConfig};
 
 use self::{
     echo_client::EchoClient,
@@ -32,6 +32,13 @@ impl Echo for Store {
             _ => {}
         }
         Ok(EchoResponse::default())
+    }
+
+    /// Streams a file with what was kept, as often as the payload has bytes.
+    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        let (mut file, kept) = (tempfile::tempfile()?, self.0.lock().expect("no panic").clone());
+        request.payload.iter().try_for_each(|_| file.write_all(&kept))?;
+        Ok(FileRange::new(file, ..).into_stream())
     }
 }
 

@@ -60,3 +60,62 @@ fn first_frame_len(message: &Segments, max: usize) -> usize {
     }
     max
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent};
+
+    /// A writer, and a reader with this configuration.
+    fn pair(config: StreamConfig) -> (Stream, Stream) {
+        let mut writer = Stream::client(1, StreamConfig { max_segment: 10, ..StreamConfig::default() }.window(0));
+        let reader = Stream::server(2, &writer.settings(true), config);
+        writer.connect(&reader.settings(true));
+        (writer, reader)
+    }
+
+    #[test]
+    fn an_attachment_arrives_apart_from_its_message_however_both_are_cut() {
+        let mut random = fastrand::Rng::with_seed(138);
+        let (mut writer, mut reader) = pair(StreamConfig::default().with_attachments());
+        assert!(writer.may_attach() && !reader.may_attach());
+        for _ in 0..2000 {
+            let (len, attached, max_frame) = (random.usize(..35), random.usize(1..90), random.usize(1..100));
+            let whole = Bytes::from_iter((0..len + attached).map(|_| random.u8(..)));
+            let cut = random.usize(..=whole.len());
+            let frames = writer.write(vec![whole.slice(..cut), whole.slice(cut..)].into()).unwrap();
+            let frames = frames.with_attachment(attached, max_frame);
+            let mut events = Vec::from_iter(frames.map(|(meta, data)| reader.handle_frame(&meta, data.into_bytes())));
+
+            let Some(Ok(StreamEvent::Attached(parts))) = events.pop() else {
+                panic!("the last frame ends the message")
+            };
+            assert!(events.iter().all(|event| *event == Ok(StreamEvent::None)));
+            assert_eq!(*parts, (whole.slice(..len).into(), whole.slice(len..).into()));
+            assert!(attached > max_frame || parts.1.pieces().len() == 1);
+            assert_eq!(reader.unconsumed(), whole.len() as u64);
+            reader.consume(whole.len());
+        }
+    }
+
+    #[test]
+    fn an_attachment_that_breaks_a_rule_breaks_the_stream() {
+        let error = |config, frames: &[(StreamFrameKind, bool)]| {
+            let (_, mut reader) = pair(config);
+            frames.iter().find_map(|&(kind, more)| {
+                let meta = StreamFrameMeta { has_continuation: Some(more), ..StreamFrameMeta::new(kind, 2, None) };
+                reader.handle_frame(&meta, "four".into()).err()
+            })
+        };
+        let (plain, data) = (StreamConfig { max_message: 8, ..StreamConfig::default() }, StreamFrameKind::Data);
+        let config = plain.with_attachments();
+        assert_eq!(error(config, &[(data, true), (ATTACHMENT, false), (data, false)]), None);
+        assert_eq!(error(plain, &[(ATTACHMENT, false)]), Some(StreamError::UnexpectedData { len: 4 }));
+        assert_eq!(error(config, &[(ATTACHMENT, true), (data, false)]), Some(StreamError::Unfinished));
+        assert_eq!(error(config, &[(ATTACHMENT, true), (StreamFrameKind::End, false)]), Some(StreamError::Unfinished));
+        let too_long = [(data, true), (ATTACHMENT, true), (ATTACHMENT, false)];
+        assert_eq!(error(config, &too_long), Some(StreamError::MessageTooLong { limit: 8 }));
+    }
+}

@@ -1,0 +1,177 @@
+//! The example `files` next to `cp`, and under 32 clients of which one may be paused. `docs/dataloader.md` has the figures.
+//!
+//! It needs 8 GiB below `TMPDIR`, and as much free memory, so that the file stays cached.
+
+#[path = "../examples/files.rs"]
+mod example;
+#[allow(dead_code, reason = "the RPC benchmark has more options")]
+mod util;
+
+use std::{
+    error::Error,
+    fs::{self, File},
+    io::Write,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use futures_util::{TryStreamExt, future::try_join_all, stream};
+use measure::{Case, Figures, Rounds, Sample, Worker, memory_kib, this_program};
+use rustix::process::{Pid, Signal, kill_process};
+use ucrpc::{Channel, Status};
+
+use crate::{
+    example::api::{Range, files_client::FilesClient},
+    util::Options,
+};
+
+const NAME: &str = "data";
+const SIZE: u64 = 4 << 30;
+const CLIENTS: u64 = 32;
+/// What all clients read together.
+const IN_ALL: u64 = 20 << 30;
+/// A client that reads blocks has so many of this length in flight.
+const BLOCKS: (usize, u64) = (8, 8 << 20);
+
+/// The transports, and the schemes by which a client of `auto://` gets them.
+const TRANSPORTS: [(&str, &str); 2] = [("shared memory", "auto"), ("TCP", "tcp")];
+
+type Failure = Box<dyn Error>;
+
+fn main() -> Result<(), Failure> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["serve", ..] => {
+            measure::end_with_stdin();
+            example::main()
+        }
+        ["get", ..] => example::main(),
+        ["read", address, way] => {
+            measure::end_with_stdin();
+            read_for_ever(address, way)
+        }
+        _ => compare(&Options::from_args()),
+    }
+}
+
+fn compare(options: &Options) -> Result<(), Failure> {
+    let folder = tempfile::tempdir()?;
+    let (folder, block) = (folder.path(), testkit::calls::bytes_of(1, 1 << 20));
+    let mut file = File::create(folder.join(NAME))?;
+    (0..SIZE >> 20).try_for_each(|_| file.write_all(&block))?;
+    file.sync_all()?;
+    println!("median (least to most) of {} alternating rounds", options.rounds);
+
+    if options.selects("copy") {
+        let sides = Case::new("", 1).with("cp", None);
+        let mut case = TRANSPORTS.into_iter().fold(sides, |case, (name, scheme)| case.with(name, Some(scheme)));
+        Rounds::new(options.rounds).run([&mut case], |_, _, scheme| copy(folder, *scheme).map_err(|e| e.to_string()));
+        for side in &case.sides {
+            side.error().map_or(Ok(()), Err)?;
+            let (time, ratio) = (spread(&side.sample("s")), spread(&side.ratios(&case.sides[0], "s")));
+            println!("copy of 4 GiB, {}: {time} s, {ratio} of cp's time", side.name);
+        }
+    }
+    for ((transport, scheme), way) in TRANSPORTS.into_iter().flat_map(|it| [(it, "streams"), (it, "blocks")]) {
+        let name = format!("crowd, {transport}, {way}");
+        if !options.selects(&name) {
+            continue;
+        }
+        let mut case = Case::new("", 1).with("all read", false).with("one paused", true);
+        let measure = |pauses| crowd(folder, scheme, way, pauses).map_err(|error| error.to_string());
+        Rounds::new(options.rounds).run([&mut case], |_, _, pauses| measure(*pauses));
+        for side in &case.sides {
+            side.error().map_or(Ok(()), Err)?;
+            let [rate, memory] = ["GB/s", "MiB"].map(|figure| spread(&side.sample(figure)));
+            let ratio = spread(&side.ratios(&case.sides[0], "GB/s"));
+            println!("{name}, {}: {rate} GB/s, which is {ratio}; the server's peak is {memory} MiB", side.name);
+        }
+    }
+    Ok(())
+}
+
+/// Starts the example's server, and returns its address with this scheme.
+fn serve(folder: &Path, scheme: &str) -> Result<(Worker, String), Failure> {
+    let mut server = Worker::start(this_program(&["serve", "auto://127.0.0.1:0"]).arg(folder))?;
+    let address = server.line(Duration::ZERO)?.replace("listening auto", scheme);
+    Ok((server, address))
+}
+
+/// Times a whole process that copies the file: the example's client, or `cp` if there is no scheme.
+fn copy(folder: &Path, scheme: Option<&str>) -> Result<Figures, Failure> {
+    let (target, server) = (folder.join("copy"), scheme.map(|scheme| serve(folder, scheme)).transpose()?);
+    let mut command = match &server {
+        Some((_, address)) => this_program(&["get", address, NAME]),
+        None => {
+            let mut cp = Command::new("cp");
+            cp.arg("--reflink=never").arg(folder.join(NAME));
+            cp
+        }
+    };
+    let started = Instant::now();
+    let output = command.arg(&target).output()?;
+    let time = started.elapsed();
+    if !output.status.success() || fs::metadata(&target)?.len() != SIZE {
+        return Err(format!("the copy has failed: {output:?}").into());
+    }
+    fs::remove_file(target)?;
+    Ok([("s".to_owned(), time.as_secs_f64())].into())
+}
+
+async fn connect(address: &str) -> Result<FilesClient, Failure> {
+    let channel = Channel::builder(address).timeout(Duration::from_secs(600)).connect().await?;
+    channel.connected().await?;
+    Ok(FilesClient::new(channel))
+}
+
+/// Reads the part of the file that belongs to the client with this number.
+async fn read(files: FilesClient, way: &str, client: u64) -> Result<(), Status> {
+    let (len, (in_flight, block)) = (IN_ALL / CLIENTS, BLOCKS);
+    let start = client * ((SIZE - len) / CLIENTS);
+    let range = |start, len| Range { name: NAME.to_owned(), start, end: Some(start + len) };
+    if way == "streams" {
+        return files.download(range(start, len)).await?.with_attachments().try_for_each(async |_| Ok(())).await;
+    }
+    let starts = stream::iter((start..start + len).step_by(block as usize).map(Ok));
+    starts.try_for_each_concurrent(in_flight, async |start| files.read(range(start, block)).await.map(drop)).await
+}
+
+/// The client that may be paused. It has a process of its own.
+#[tokio::main]
+async fn read_for_ever(address: &str, way: &str) -> Result<(), Failure> {
+    let files = connect(address).await?;
+    loop {
+        read(files.clone(), way, 0).await?;
+        println!("reading");
+    }
+}
+
+/// Measures the rate of the other clients, and the server's memory.
+#[tokio::main]
+async fn crowd(folder: &Path, scheme: &str, way: &'static str, pauses: bool) -> Result<Figures, Failure> {
+    let (server, address) = serve(folder, scheme)?;
+    let clients = try_join_all((1..CLIENTS).map(|_| connect(&address))).await?;
+    let mut first = Worker::start(&mut this_program(&["read", &address, way]))?;
+    first.line(Duration::ZERO)?;
+    let signal = |signal| kill_process(Pid::from_raw(first.id().cast_signed()).expect("a child"), signal);
+    if pauses {
+        // By then it is in the middle of its next pass.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        signal(Signal::STOP)?;
+    }
+
+    let started = Instant::now();
+    let readers = (1..).zip(clients).map(|(number, files)| tokio::spawn(read(files, way, number)));
+    let results = try_join_all(readers).await;
+    let rate = (IN_ALL - IN_ALL / CLIENTS) as f64 / started.elapsed().as_secs_f64() / 1e9;
+    signal(Signal::CONT)?;
+    results?.into_iter().collect::<Result<(), _>>()?;
+    let peak = memory_kib(&server.id().to_string(), "status", "VmHWM:").ok_or("the server has ended")?;
+    Ok([("GB/s".to_owned(), rate), ("MiB".to_owned(), peak as f64 / 1024.0)].into())
+}
+
+fn spread(sample: &Sample) -> String {
+    let (median, (least, most)) = sample.median().zip(sample.range()).expect("a round has a figure");
+    format!("{median:.2} ({least:.2} to {most:.2})")
+}
