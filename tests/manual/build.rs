@@ -1,5 +1,5 @@
 //! Turns each page into a Rust file with the same name and the same line numbers, so that the compiler's errors point to
-//! the page. Also generates the services that the pages use, from their definitions in `docs/rpc.md` and `docs/tonic.md`.
+//! the page. Also generates the services that the pages use, from their definitions in the manual.
 
 #[allow(dead_code, reason = "only the test reads the prose")]
 mod page;
@@ -12,10 +12,13 @@ fn main() -> io::Result<()> {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets it"));
     let pages = page::all();
 
-    let (store, hello) = (out.join("store.proto"), out.join("hello.proto"));
-    fs::write(&store, schema(&pages, "docs/rpc.md"))?;
-    fs::write(&hello, schema(&pages, "docs/tonic.md"))?;
-    ucrpc_build::configure().emit_rerun_if_changed(false).compile(&[&store, &hello], &[&out])?;
+    let mut files = Vec::new();
+    for (name, page) in [("store", "rpc"), ("hello", "tonic"), ("checkpoints", "dataloader")] {
+        let file = out.join(name).with_extension("proto");
+        fs::write(&file, schema(&pages, &format!("docs/{page}.md")))?;
+        files.push(file);
+    }
+    ucrpc_build::configure().emit_rerun_if_changed(false).compile(&files, &[&out])?;
 
     // The root cannot be watched for new pages, because it contains `target`. The test notices a page that was missed.
     println!("cargo:rerun-if-changed={}", page::root().join("docs").display());

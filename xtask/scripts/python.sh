@@ -13,6 +13,7 @@
 #   TORCH_PYTHON, by default conda-forge's for CPUs. With one for CUDA, the tests take the host's GPUs.
 # python.sh devices [ARGUMENT...]: runs the tests of tensors on a device there.
 # python.sh sharded [ARGUMENT...]: runs the tests of python/examples/sharded there.
+# python.sh dataloader [ARGUMENT...]: runs the programs of docs/dataloader.md there. It needs the example `files`, and a card.
 # python.sh cuda-torch: after build, installs that wheel in python/target/cuda/VERSION with torch's builds for CUDA, and with
 #   the stand-in of python/tests/cudart in place of NVIDIA's libraries. CUDA_TORCHES names other versions. Each takes 1.5 GB.
 # python.sh cuda [ARGUMENT...]: runs the tests of devices and of the example there.
@@ -71,7 +72,7 @@ newest-build)
     bin=$out/newest/bin
     test -x "$bin/pip" || "${NEWEST_PYTHON:-../target/tools/python-newest/bin/python}" -m venv "$out/newest"
     pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec opentelemetry-sdk \
-        protobuf pytest-xdist uvloop
+        protobuf pyarrow pytest-xdist uvloop
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     ;;
 newest)
@@ -112,7 +113,7 @@ torch)
     "${TORCH_PYTHON:-../target/tools/torch-2.13/bin/python}" -c 'import site; print(*site.getsitepackages(), sep="\n")' \
         >"$("$bin/python" -c 'import site; print(site.getsitepackages()[0])')/torch.pth"
     pip_install --ignore-installed --no-deps "$out"/dist/*.whl
-    pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pytest
+    pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pyarrow pytest
     "$bin/python" tests/accelerator.py
     ;;
 devices)
@@ -122,6 +123,10 @@ devices)
 sharded)
     cd tests
     PYTHONPATH=$PWD/../examples/sharded exec "$out/torch/bin/python" -m pytest --quiet sharded_example.py "$@"
+    ;;
+dataloader)
+    cd tests
+    exec "$out/torch/bin/python" -m pytest --quiet dataloader_page.py "$@"
     ;;
 cuda-torch)
     for version in $cuda_torches; do
@@ -152,7 +157,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

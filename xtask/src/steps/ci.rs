@@ -305,6 +305,8 @@ const PRODUCTS: &[Step] = &[
             "sh xtask/scripts/python.sh uvloop",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
             "sh xtask/scripts/python.sh sharded",
+            "cargo build --workspace --example files",
+            "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh dataloader",
         ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],

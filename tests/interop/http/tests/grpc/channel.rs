@@ -174,6 +174,9 @@ async fn what_grpc_cannot_carry_fails_the_call() {
         assert_eq!(call.await.unwrap_err().code(), Code::EINVAL);
     }
     assert_eq!(server.stats().started, 0);
+    let attached = Streaming::iter([Ok((note("a"), Bytes::from("lost?")))]).attach();
+    let status = client.join(attached).await.unwrap_err();
+    assert!(status.kind() == GrpcCode::FailedPrecondition && status.message().contains("`bytes` field"), "{status:?}");
     for gzip in [false, true] {
         assert_eq!(client.echo(Note { gzip, ..note(vec![7; 200]) }).await.unwrap_err().code(), Code::EMSGSIZE);
     }
