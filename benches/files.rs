@@ -31,8 +31,10 @@ const SIZE: u64 = 4 << 30;
 const CLIENTS: u64 = 32;
 /// What all clients read together.
 const IN_ALL: u64 = 20 << 30;
-/// A client that reads blocks has so many of this length in flight.
-const BLOCKS: (usize, u64) = (8, 8 << 20);
+/// How a client reads: as one stream, or with a call for each block.
+const WAYS: [&str; 3] = ["streams", "blocks of 1 MiB", "blocks of 8 MiB"];
+/// The calls for blocks that a client has in flight.
+const IN_FLIGHT: usize = 8;
 
 /// The transports, and the schemes by which a client of `auto://` gets them.
 const TRANSPORTS: [(&str, &str); 2] = [("shared memory", "auto"), ("TCP", "tcp")];
@@ -73,7 +75,7 @@ fn compare(options: &Options) -> Result<(), Failure> {
             println!("copy of 4 GiB, {}: {time} s, {ratio} of cp's time", side.name);
         }
     }
-    for ((transport, scheme), way) in TRANSPORTS.into_iter().flat_map(|it| [(it, "streams"), (it, "blocks")]) {
+    for ((transport, scheme), way) in TRANSPORTS.into_iter().flat_map(|it| WAYS.map(|way| (it, way))) {
         let name = format!("crowd, {transport}, {way}");
         if !options.selects(&name) {
             continue;
@@ -127,14 +129,14 @@ async fn connect(address: &str) -> Result<FilesClient, Failure> {
 
 /// Reads the part of the file that belongs to the client with this number.
 async fn read(files: FilesClient, way: &str, client: u64) -> Result<(), Status> {
-    let (len, (in_flight, block)) = (IN_ALL / CLIENTS, BLOCKS);
+    let len = IN_ALL / CLIENTS;
     let start = client * ((SIZE - len) / CLIENTS);
     let range = |start, len| Range { name: NAME.to_owned(), start, end: Some(start + len) };
-    if way == "streams" {
+    let Some(block) = way.split(' ').find_map(|word| Some(word.parse::<u64>().ok()? << 20)) else {
         return files.download(range(start, len)).await?.with_attachments().try_for_each(async |_| Ok(())).await;
-    }
+    };
     let starts = stream::iter((start..start + len).step_by(block as usize).map(Ok));
-    starts.try_for_each_concurrent(in_flight, async |start| files.read(range(start, block)).await.map(drop)).await
+    starts.try_for_each_concurrent(IN_FLIGHT, async |start| files.read(range(start, block)).await.map(drop)).await
 }
 
 /// The client that may be paused. It has a process of its own.
