@@ -1,5 +1,6 @@
 //! What a handler sends with its message, and what a caller gets.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -95,6 +96,9 @@ pub struct CallStats {
     pub bytes_received: u64,
     /// The transport that carried the response: `tcp`, `shared memory`, `ucx`, `unix` or `mem`.
     pub transport: &'static str,
+    /// In a cluster, the address of the server that answered the last attempt. `None` on a channel to one address, whose calls so
+    /// write to no shared counter.
+    pub server: Option<Arc<str>>,
 }
 
 impl CallStats {

@@ -142,6 +142,7 @@ impl ChannelInner {
             channel: Arc::downgrade(self) as Weak<dyn Redial>,
             sender: connection.sender(),
             transport: transport_name(connection.transport()),
+            server: self.endpoints.is_some().then(|| on.endpoint.address.to_string().into()),
             dispatcher: connection.dispatcher(),
             calls: Default::default(),
             limits: streams.limits,
