@@ -53,7 +53,7 @@ pub fn part(part: Bytes, whole: usize) -> Bytes {
 
 #[inline(never)]
 fn part_of_large(part: Bytes, whole: usize) -> Bytes {
-    if is_shared(part.len(), whole) { part } else { aligned(copy(&part)) }
+    if is_shared(part.len(), whole) { part } else { copy_of_body(&part).unwrap_or_else(|| copy(&part)) }
 }
 
 /// Returns true if [`part`] does not copy `len` bytes of a frame of `whole`.
