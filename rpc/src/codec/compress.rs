@@ -9,6 +9,7 @@ use std::io::{Read, Write};
 
 use bytes::{BufMut, Bytes};
 use thiserror::Error;
+use ucrpc_transport::__private::gather::Memory;
 
 use crate::wire::MessageBuf;
 
@@ -63,6 +64,12 @@ pub enum CompressError {
     Failed(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
+impl CompressError {
+    fn failed(source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Failed(source.into())
+    }
+}
+
 /// A message that cannot be decompressed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -110,32 +117,41 @@ impl CompressType {
         }
         let message = message.freeze();
         let input = &message[..];
-        let failed = |error: std::io::Error| CompressError::Failed(error.into());
         let len = u32::try_from(input.len()).map_err(|_| CompressError::TooLong { len: input.len() })?;
-        let mut out = MessageBuf::with_capacity(input.len() / 2 + 64, names);
-        match self {
-            Self::None => {}
+        let stream = || MessageBuf::with_capacity(input.len() / 2 + 64, names);
+        // A block needs room for the worst case. The copy keeps a message that waits for its peer from holding all of that.
+        Ok(match self {
+            Self::None => unreachable!("it has returned"),
             Self::Snappy => {
-                let block = snap::raw::Encoder::new().compress_vec(input);
-                out.out().put_slice(&block.map_err(|error| CompressError::Failed(error.into()))?);
-            }
-            Self::Gzip => {
-                let mut encoder = flate2::write::GzEncoder::new(out.out().writer(), flate2::Compression::default());
-                encoder.write_all(input).and_then(|()| encoder.finish().map(drop)).map_err(failed)?;
-            }
-            Self::Zlib => {
-                let mut encoder = flate2::write::ZlibEncoder::new(out.out().writer(), flate2::Compression::default());
-                encoder.write_all(input).and_then(|()| encoder.finish().map(drop)).map_err(failed)?;
+                let mut block = Memory::new(snap::raw::max_compress_len(input.len()));
+                let end = snap::raw::Encoder::new().compress(input, &mut block).map_err(CompressError::failed)?;
+                MessageBuf::copy_from_slice(&block[..end], names)
             }
             Self::Lz4 => {
-                prost::encode_length_delimiter(len as usize, &mut out.out()).map_err(|error| failed(error.into()))?;
-                out.out().put_slice(&lz4_flex::block::compress(input));
+                let start = prost::length_delimiter_len(len as usize);
+                let mut block = Memory::new(start + lz4_flex::block::get_maximum_output_size(input.len()));
+                prost::encode_length_delimiter(len as usize, &mut &mut block[..start])
+                    .map_err(CompressError::failed)?;
+                let written =
+                    lz4_flex::block::compress_into(input, &mut block[start..]).map_err(CompressError::failed)?;
+                MessageBuf::copy_from_slice(&block[..start + written], names)
             }
-        }
-        Ok(out)
+            Self::Gzip => {
+                let mut out = stream();
+                let mut encoder = flate2::write::GzEncoder::new(out.out().writer(), flate2::Compression::default());
+                encoder.write_all(input).and_then(|()| encoder.finish().map(drop)).map_err(CompressError::failed)?;
+                out
+            }
+            Self::Zlib => {
+                let mut out = stream();
+                let mut encoder = flate2::write::ZlibEncoder::new(out.out().writer(), flate2::Compression::default());
+                encoder.write_all(input).and_then(|()| encoder.finish().map(drop)).map_err(CompressError::failed)?;
+                out
+            }
+        })
     }
 
-    /// Decompresses `message`, to at most `limit` bytes. The result's buffer is never longer than
+    /// Decompresses `message`, to at most `limit` bytes. The result's buffer is at most a quarter longer than
     /// `limit`. While it grows, which only zlib needs, the former buffer of half its length may also exist.
     ///
     /// # Errors
@@ -172,22 +188,22 @@ fn check_claim(claim: usize, input: &[u8], ratio: usize, limit: usize) -> Result
 fn decompress_snappy(input: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     let claim = snap::raw::decompress_len(input).map_err(DecompressError::corrupt)?;
     check_claim(claim, input, SNAPPY_MAX_RATIO, limit)?;
-    let mut out = vec![0; claim];
+    let mut out = Memory::new(claim);
     let len = snap::raw::Decoder::new().decompress(input, &mut out).map_err(DecompressError::corrupt)?;
     out.truncate(len);
-    Ok(out.into())
+    Ok(out.freeze(0))
 }
 
 fn decompress_lz4(input: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
     let mut block = input;
     let claim = prost::decode_length_delimiter(&mut block).map_err(DecompressError::corrupt)?;
     check_claim(claim, block, LZ4_MAX_RATIO, limit)?;
-    let mut out = vec![0; claim];
+    let mut out = Memory::new(claim);
     let len = lz4_flex::block::decompress_into(block, &mut out).map_err(DecompressError::corrupt)?;
     if len != claim {
         return Err(DecompressError::corrupt("length differs from the claimed one"));
     }
-    Ok(out.into())
+    Ok(out.freeze(0))
 }
 
 fn decompress_gzip(input: &[u8], limit: usize) -> Result<Bytes, DecompressError> {
