@@ -99,7 +99,7 @@ pub fn strm(data: &[u8]) {
     config.max_message = 256;
     config.max_unconsumed = 512;
     config.max_segment = 8;
-    let mut stream = Stream::client(1, if flags & 4 == 0 { config.with_attachments() } else { config });
+    let mut stream = Stream::client(1, if flags & 4 == 0 { config.typed() } else { config });
     if flags & 1 != 0 {
         let settings =
             StreamSettings { stream_id: 2, need_feedback: true, writable: true, ..StreamSettings::default() };

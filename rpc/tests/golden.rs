@@ -308,6 +308,7 @@ fn extra_stream_ids_are_read_packed_and_unpacked() {
             extra_stream_ids: vec![8, 9],
             ends: false,
             attachments: false,
+            packs: false,
         };
         assert_eq!(settings, expected);
     }

@@ -252,7 +252,7 @@ proptest! {
     #[test]
     fn arbitrary_frames_never_panic(frames in vec((0..7_i32, any::<Option<bool>>(), any::<Option<i64>>(), 0..40_usize), 0..50),
                                     client: bool) {
-        let mut stream = Stream::client(1, config(50).with_attachments());
+        let mut stream = Stream::client(1, config(50).typed());
         if !client {
             stream.connect(&StreamSettings { stream_id: 9, need_feedback: true, writable: true, ..StreamSettings::default() });
         }

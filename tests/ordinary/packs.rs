@@ -27,7 +27,7 @@ use crate::sides::scene::content;
 pub const CASES: &[Case] = cases![
     packed_messages_keep_their_order_and_precede_every_end: &[SHM, UCX, CONCURRENT_TCP],
     packs_wait_for_no_message_and_fill_exactly_the_window: &[TCP],
-    packs_are_not_offered_to_brpc_or_beyond_a_limit: &[TCP],
+    packs_are_not_allowed_beyond_a_limit: &[TCP],
     an_invalid_pack_breaks_only_its_stream: &[TCP],
 ];
 
@@ -82,7 +82,6 @@ async fn expect_payloads(mut all: Streaming<Bytes>, end: Option<Code>) {
 }
 
 async fn packed_messages_keep_their_order_and_precede_every_end(over: &'static Over) {
-    // With this window, the offer reaches a writer within its first 700 messages.
     let (server, mut calls) = start(over, Server::builder().stream_window(20_000));
     let channel = Channel::builder(server.address()).timeout(LONG).stream_window(20_000).connect().await.unwrap();
     let client = EchoClient::new(channel);
@@ -125,13 +124,17 @@ impl RawClient {
         self.socket.write_all(&head.bytes).unwrap();
     }
 
-    /// brpc's settings have no `ends`.
-    fn open(&mut self, ends: bool) {
+    /// Opens a stream on which this side may read `packs`, and returns whether the server does.
+    fn open(&mut self, packs: bool) -> bool {
         self.stream += 1;
-        let settings =
-            StreamSettings { stream_id: self.stream, need_feedback: true, writable: true, ends, ..Default::default() };
-        self.call("Chat", Some(settings));
-        self.peer = self.read().unwrap().0.source_stream_id.unwrap();
+        let settings = StreamSettings { need_feedback: true, writable: true, ends: true, packs, ..Default::default() };
+        self.call("Chat", Some(StreamSettings { stream_id: self.stream, ..settings }));
+        let (meta, response) = self.read().unwrap();
+        self.peer = meta.source_stream_id.unwrap();
+        let Ok(Step::Prpc(response)) = parse(&response, &Limits::DEFAULT) else {
+            panic!("a response opens the stream")
+        };
+        response.meta.stream_settings.unwrap().packs
     }
 
     fn write(&mut self, kind: StreamFrameKind, continues: bool, data: &[u8]) {
@@ -170,12 +173,6 @@ impl RawClient {
         }
         packs
     }
-
-    /// Writes so many empty messages, and returns how many offers that brings.
-    fn offers_after(&mut self, count: usize) -> usize {
-        (0..count).for_each(|_| self.write(Data, false, b""));
-        self.round_trip().into_iter().filter(|kind| *kind == PACK).count()
-    }
 }
 
 async fn packs_wait_for_no_message_and_fill_exactly_the_window(over: &'static Over) {
@@ -183,14 +180,10 @@ async fn packs_wait_for_no_message_and_fill_exactly_the_window(over: &'static Ov
     let (server, mut calls) = start(over, Server::builder().stream_window(9995));
     let mut client = RawClient::connect(&server);
 
-    for (offers, ready, written) in
+    for (allows, ready, written) in
         [(true, 1, 1), (true, 3, 3), (true, 300, 300), (true, 2000, 1000), (false, 2000, 1000)]
     {
-        client.open(true);
-        if offers {
-            client.write(PACK, false, b"");
-        }
-        client.round_trip();
+        client.open(allows);
 
         let taken = Arc::new(AtomicUsize::new(0));
         let count = taken.clone();
@@ -199,7 +192,7 @@ async fn packs_wait_for_no_message_and_fill_exactly_the_window(over: &'static Ov
         answer.send(Streaming::new(replies.take(ready).chain(stream::pending()))).unwrap();
 
         let packs = client.read_messages(written);
-        if !offers || ready == 1 {
+        if !allows || ready == 1 {
             assert_eq!(packs, 0);
         } else if ready >= 300 {
             assert!((1..written / 4).contains(&packs), "{packs}");
@@ -209,13 +202,14 @@ async fn packs_wait_for_no_message_and_fill_exactly_the_window(over: &'static Ov
     }
 }
 
-async fn packs_are_not_offered_to_brpc_or_beyond_a_limit(over: &'static Over) {
+async fn packs_are_not_allowed_beyond_a_limit(over: &'static Over) {
     let narrow = Server::builder().max_message(1000).limits(Limits::DEFAULT.max_body_size(4000).max_meta_size(1000));
-    for (server, is_ucrpc, offers) in [(Server::builder(), true, 1), (Server::builder(), false, 0), (narrow, true, 0)] {
+    for (server, allows) in [(Server::builder(), true), (narrow, false)] {
         let (server, _calls) = start(over, server);
         let mut client = RawClient::connect(&server);
-        client.open(is_ucrpc);
-        assert_eq!([client.offers_after(15), client.offers_after(100)], [0, offers]);
+        assert_eq!(client.open(true), allows);
+        client.write(PACK, false, &[0, 0]);
+        assert_eq!(client.round_trip().contains(&StreamFrameKind::Rst), !allows);
     }
 }
 
@@ -223,13 +217,11 @@ async fn an_invalid_pack_breaks_only_its_stream(over: &'static Over) {
     let (server, mut calls) = start(over, Server::builder());
     let mut client = RawClient::connect(&server);
 
-    // It was not offered, is cut, is too long, or interrupts a message.
-    for (before, interrupts, pack) in
-        [(1, false, &[0, 0][..]), (16, false, &[0, 0, 9, 0]), (16, false, &[0; 4002]), (16, true, &[0, 0])]
-    {
+    // It is cut, is too long, or interrupts a message.
+    for (before, interrupts, pack) in [(0, false, &[0, 0, 9, 0][..]), (3, false, &[0; 4002]), (3, true, &[0, 0])] {
         client.open(true);
         let (requests, _answer) = calls.recv().await.unwrap();
-        client.offers_after(before);
+        (0..before).for_each(|_| client.write(Data, false, b""));
         if interrupts {
             client.write(Data, true, b"\x0a");
         }
@@ -242,7 +234,6 @@ async fn an_invalid_pack_breaks_only_its_stream(over: &'static Over) {
 
     // Valid packs are stopped when their writer ignores its window.
     client.open(true);
-    client.offers_after(16);
     let full = [&3998_u16.to_le_bytes()[..], &[0; 3998]].concat();
     (0..(20 << 20) / 3998).for_each(|_| client.write(PACK, false, &full));
     assert!(!client.round_trip().contains(&StreamFrameKind::Rst));

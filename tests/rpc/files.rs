@@ -150,9 +150,8 @@ fn assert_fails<T>(result: Result<T, Status>, kind: GrpcCode, text: &str) {
 
 fn attachments_stay_with_their_messages(bed: &Bed) {
     let scene = Scene::new(bed);
-    // The short messages at the start make both readers offer packs, which a message with an attachment must leave.
-    let mut lengths = vec![(3, 0); 100];
-    lengths.extend((0..300).map(|i| (i % 5, if i % 7 < 2 { i } else { 0 })));
+    // Short messages share packs, which one with an attachment must leave.
+    let mut lengths = Vec::from_iter((0..300).map(|i| (i % 5, if i % 7 < 2 { i } else { 0 })));
     lengths.extend([(0, 1), (0, 4096), (9, 8192), (5000, 70_000), (MIB + 9, 1), (1, 3 * MIB), (0, 0), (20_000, 5)]);
     let sent: Vec<_> = (0..).zip(lengths).map(|(i, (len, more))| (bytes_of(i, len), bytes_of(i + 1, more))).collect();
 

@@ -108,7 +108,7 @@ impl Opened {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
-        let opens = Opens { config: channel.inner.streaming.with_attachments(), is_upload, is_byte_stream: false };
+        let opens = Opens { config: channel.inner.streaming.typed(), is_upload, is_byte_stream: false };
         let mut call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;

@@ -119,7 +119,7 @@ impl CallContext {
     ) -> Result<(Arc<StreamCore>, Opening), Status> {
         let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
         let host = self.carrier::<StreamHost>().ok_or_else(none)?;
-        let (config, offered) = (host.streams.config.with_attachments(), host.offered.clone());
+        let (config, offered) = (host.streams.config.typed(), host.offered.clone());
         let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
         Ok((
             stream,

@@ -1,4 +1,4 @@
-//! Offering, writing and receiving [packs](crate::wire::pack). Each direction of a stream agrees on them by itself.
+//! Writing and receiving [packs](crate::wire::pack). Each side says in its settings whether it reads them.
 
 use std::sync::Arc;
 
@@ -9,9 +9,6 @@ use super::state::{SendState, StreamState};
 use crate::wire::StreamFrameMeta;
 use crate::wire::pack::{Contents, MAX_PACK, PACK, PackWriter};
 use crate::{Code, Status};
-
-/// A reader offers packs from this message on, as soon as two wait. So short and interactive streams cost no further frame.
-const OFFER_FROM: u64 = 16;
 
 /// Collects messages without the stream's lock. Dropping it writes them, also if their producer panics.
 ///
@@ -38,33 +35,25 @@ impl Drop for Packer<'_> {
     }
 }
 
+impl StreamState {
+    /// Returns true if this side has allowed packs, and takes messages now.
+    pub(super) fn reads_packs(&self) -> bool {
+        self.wire.config().packs && !self.wire.is_opening() && self.end.is_none()
+    }
+}
+
 impl StreamCore {
     /// Begins a pack, if the peer reads packs. The caller must have the stream's next message.
     pub(crate) fn packer(self: &Arc<Self>) -> Option<Packer<'_>> {
         let state = self.lock();
-        if !state.peer_reads_packs || state.send() != SendState::Open || !self.may_ask_ahead() {
+        if state.send() != SendState::Open || !self.may_ask_ahead() {
             return None;
         }
 
         let limit = |room: u64| room.min(MAX_PACK as u64) as usize;
         let messages = limit(state.grants.room());
-        let bytes = limit(state.wire.room_with_frames_of(MAX_PACK)?);
+        let bytes = limit(state.wire.room_for_packs()?);
         Some(Packer { stream: self, pack: PackWriter::new(Contents { messages, bytes }) })
-    }
-
-    /// Offers packs to the peer, if that is due after the message that has just arrived.
-    #[inline]
-    pub(super) fn offer_packs(self: &Arc<Self>, state: &mut StreamState) {
-        let unread = state.received.len() as u64;
-        if unread < 2 || state.has_offered_packs || state.grants.taken() + unread < OFFER_FROM || state.is_gated() {
-            return;
-        }
-
-        let Some(peer) = state.wire.takes_grants() else { return };
-        if state.wire.config().max_message.min(state.outbox.room(&self.table.limits)) >= MAX_PACK {
-            state.has_offered_packs = true;
-            self.tell(state, &StreamFrameMeta::new(PACK, peer, None));
-        }
     }
 
     /// Adds the messages of a pack to those that wait.

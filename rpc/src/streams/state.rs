@@ -69,8 +69,6 @@ pub(crate) struct StreamState {
     pub(super) outbox: Outbox,
     /// The producer itself has sent a message since the reader last waited.
     pub(super) has_asked: bool,
-    pub(super) has_offered_packs: bool,
-    pub(super) peer_reads_packs: bool,
     /// A task sends what waits in the outbox.
     pub(super) draining: bool,
     pub(crate) reader: Option<Waker>,
@@ -91,8 +89,6 @@ impl StreamState {
             windows: Windows::default(),
             outbox,
             has_asked: false,
-            has_offered_packs: false,
-            peer_reads_packs: false,
             draining: false,
             reader: None,
             writer: None,

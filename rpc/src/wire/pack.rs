@@ -8,7 +8,7 @@ use prost::Message;
 
 use super::{MessageBuf, StreamFrameKind};
 
-/// The kind of a pack. Without data, it says that its sender reads packs. Peers that do not know the kind ignore that.
+/// The kind of a pack. One without data is ignored.
 pub(crate) const PACK: StreamFrameKind = StreamFrameKind::Other(124);
 
 /// The most data in a pack, bytes. A message that the application keeps pins its frame, and 4 KiB are the documented cost of that.

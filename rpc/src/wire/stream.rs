@@ -136,6 +136,7 @@ struct Peer {
     reads: bool,
     ends: bool,
     attachments: bool,
+    packs: bool,
     /// What messages and ends for it name as their source.
     source: Option<i64>,
     /// Its window, or 0 if it has not announced that.
@@ -227,6 +228,7 @@ impl Stream {
             extra_stream_ids: Vec::new(),
             ends: true,
             attachments: self.config.attachments,
+            packs: self.config.packs,
         }
     }
 
@@ -240,6 +242,7 @@ impl Stream {
                 reads: peer.writable,
                 ends: peer.ends,
                 attachments: peer.attachments,
+                packs: peer.packs,
                 source: Some(self.id),
                 window: 0,
             });
@@ -476,7 +479,7 @@ impl Stream {
         fits.then(|| self.count_written(peer, len))
     }
 
-    /// Counts a pack whose messages had [room](Self::room_with_frames_of). It must leave even if the window has shrunk since.
+    /// Counts a pack whose messages had [room](Self::room_for_packs). It must leave even if the window has shrunk since.
     pub(crate) fn write_pack(&mut self, len: usize) -> Option<StreamFrameMeta> {
         let peer = self.peer.filter(|_| self.phase == Phase::Open)?;
         Some(self.count_written(peer, len))
@@ -497,9 +500,10 @@ impl Stream {
         if self.has_room() { window - self.unacknowledged() } else { 0 }
     }
 
-    /// The free part of the window, if the peer reads and this side's limits allow a frame of `len` bytes.
-    pub(crate) fn room_with_frames_of(&self, len: usize) -> Option<u64> {
-        let fits = self.peer?.reads && len <= self.config.max_message.min(self.config.max_segment);
+    /// The free part of the window, if the peer reads packs and this side's limits allow them.
+    pub(crate) fn room_for_packs(&self) -> Option<u64> {
+        let peer = self.peer?;
+        let fits = peer.reads && peer.packs && self.config.packs;
         fits.then(|| self.config.window.saturating_sub(self.unacknowledged()))
     }
 

@@ -32,6 +32,8 @@ pub struct StreamSettings {
     pub ends: bool,
     /// The sender reads attachments on the stream's messages. This is an extension of ucrpc, too.
     pub attachments: bool,
+    /// The sender reads frames with several short messages, which is another extension.
+    pub packs: bool,
 }
 
 /// The number of the field for [`StreamSettings::ends`].
@@ -39,6 +41,9 @@ const ENDS_FIELD: u32 = 2047;
 
 /// The number of the field for [`StreamSettings::attachments`].
 const ATTACHMENTS_FIELD: u32 = 2045;
+
+/// The number of the field for [`StreamSettings::packs`].
+const PACKS_FIELD: u32 = 2044;
 
 impl StreamSettings {
     pub(super) fn decode(bytes: &[u8], limits: &Limits) -> Result<Self, MetaError> {
@@ -58,6 +63,7 @@ impl StreamSettings {
                 }
                 4 => settings.add_stream(reader.number(field)? as i64, limit)?,
                 ENDS_FIELD => settings.ends = reader.number(field)? != 0,
+                PACKS_FIELD => settings.packs = reader.number(field)? != 0,
                 ATTACHMENTS_FIELD => settings.attachments = reader.number(field)? != 0,
                 _ => reader.skip(field)?,
             }
@@ -77,6 +83,7 @@ impl StreamSettings {
     pub(super) fn write(&self, out: &mut Writer<'_>) {
         out.unless_zero(ENDS_FIELD, self.ends);
         out.unless_zero(ATTACHMENTS_FIELD, self.attachments);
+        out.unless_zero(PACKS_FIELD, self.packs);
         for &id in self.extra_stream_ids.iter().rev() {
             out.number(4, id);
         }

@@ -28,6 +28,8 @@ pub struct StreamConfig {
     pub(crate) grows: bool,
     /// This side reads attachments. A stream of bytes does not.
     pub(crate) attachments: bool,
+    /// This side reads packs.
+    pub(crate) packs: bool,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
@@ -42,11 +44,11 @@ impl StreamConfig {
         self
     }
 
-    /// The same limits for a method that is declared with `stream`.
+    /// The same limits for a method that is declared with `stream`, whose reader takes attachments and packs.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_attachments(self) -> Self {
-        Self { attachments: true, ..self }
+    pub fn typed(self) -> Self {
+        Self { attachments: true, packs: true, ..self }
     }
 
     /// Allows messages of up to `bytes`, if that is more than the default.
@@ -75,6 +77,7 @@ impl Default for StreamConfig {
             wide_window: 0,
             grows: true,
             attachments: false,
+            packs: false,
         }
     }
 }

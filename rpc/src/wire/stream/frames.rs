@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn an_attachment_arrives_apart_from_its_message_however_both_are_cut() {
         let mut random = fastrand::Rng::with_seed(138);
-        let (mut writer, mut reader) = pair(StreamConfig::default().with_attachments());
+        let (mut writer, mut reader) = pair(StreamConfig::default().typed());
         assert!(writer.may_attach() && !reader.may_attach());
         for _ in 0..2000 {
             let (len, attached, max_frame) = (random.usize(..35), random.usize(1..90), random.usize(1..100));
@@ -110,7 +110,7 @@ mod tests {
             })
         };
         let (plain, data) = (StreamConfig { max_message: 8, ..StreamConfig::default() }, StreamFrameKind::Data);
-        let config = plain.with_attachments();
+        let config = plain.typed();
         assert_eq!(error(config, &[(data, true), (ATTACHMENT, false), (data, false)]), None);
         assert_eq!(error(plain, &[(ATTACHMENT, false)]), Some(StreamError::UnexpectedData { len: 4 }));
         assert_eq!(error(config, &[(ATTACHMENT, true), (data, false)]), Some(StreamError::Unfinished));

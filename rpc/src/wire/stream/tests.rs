@@ -89,7 +89,7 @@ fn a_writer_that_ignores_a_grown_window_gets_no_further_than_the_growth() {
 fn a_pack_leaves_although_the_window_has_shrunk_meanwhile() {
     let mut pair = Pair::new(200);
     assert!(pair.write(150));
-    assert_eq!(pair.writer.room_with_frames_of(50), Some(50));
+    assert_eq!(pair.writer.room(), 50);
 
     pair.writer.set_window(100);
     assert!(pair.writer.write_pack(50).is_some() && !pair.write(1));
