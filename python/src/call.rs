@@ -1,6 +1,6 @@
 //! The options of a call, the memory that it lends, and its response.
 
-use std::{pin::pin, time::Duration};
+use std::{mem, pin::pin, task::Poll, time::Duration};
 
 use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
@@ -15,6 +15,7 @@ use ucrpc::{
 use crate::{
     cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
+    file::OpenFile,
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
@@ -36,6 +37,10 @@ pub(crate) struct Options<'py> {
     /// The caller may change what it sends as soon as the call has ended.
     is_lent: bool,
     targets: Vec<Bound<'py, PyAny>>,
+    /// The file whose range is the request's attachment.
+    source_file: Option<OpenFile>,
+    /// The file that receives the response's attachment.
+    target_file: Option<OpenFile>,
     /// The id of the claim on the memory of `into`.
     pub(crate) claim: Option<u64>,
 }
@@ -84,6 +89,9 @@ pub(crate) struct Prepared<Req, Resp> {
     /// The metadata of the request whose handler makes this call, if that is traced.
     trace: Option<Metadata>,
     loans: Loans,
+    source_file: Option<Box<OpenFile>>,
+    target_file: Option<Box<OpenFile>>,
+    /// The call uses the caller's arrays or files.
     has_arrays: bool,
 }
 
@@ -97,7 +105,15 @@ impl<Req, Resp> Prepared<Req, Resp> {
         let call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
         let inherited = parent.map_or(Inherited::NONE, Request::inherited);
         let trace = parent.and_then(Request::traced_metadata);
-        Ok(Self { call, inherited, trace, loans: Loans::default(), has_arrays: false })
+        Ok(Self {
+            call,
+            inherited,
+            trace,
+            loans: Loans::default(),
+            source_file: None,
+            target_file: None,
+            has_arrays: false,
+        })
     }
 
     pub(crate) fn with(mut self, options: Option<Options<'_>>) -> PyResult<Self> {
@@ -118,6 +134,10 @@ impl<Req, Resp> Prepared<Req, Resp> {
         if let Some(protection) = options.protection {
             self.call = protection.apply(self.call)?;
         }
+        self.has_arrays = options.source_file.is_some() || options.target_file.is_some();
+        self.source_file = options.source_file.map(Box::new);
+        self.target_file = options.target_file.map(Box::new);
+
         let pieces = export::pieces(&options.send)?;
         if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {
             self.has_arrays = true;
@@ -172,8 +192,8 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         T: Send + 'static,
         Rest: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let Self { call, inherited, trace, mut loans, has_arrays } = self;
-        let start = move || {
+        let Self { mut call, inherited, trace, mut loans, source_file, target_file, has_arrays } = self;
+        let start = move |call: Call<Channel, Req, Resp>| {
             inherited.enter(|| match trace {
                 Some(metadata) => in_trace_of(&metadata, || call.into_future()),
                 None => call.into_future(),
@@ -181,7 +201,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         };
         if !has_arrays {
             let work = async {
-                let (response, rest) = split(watch.guard(pin!(start())).await?);
+                let (response, rest) = split(watch.guard(pin!(start(call))).await?);
                 Ok(Received::new(rest, response, 0))
             };
             return Op::new(work).light(true);
@@ -191,7 +211,10 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         let work = async move {
             let received = signal.guard(async {
                 let receiving = pin!(async {
-                    let (mut response, rest) = split(start().await?);
+                    if let Some(file) = source_file {
+                        call = call.attachment(Box::pin(file.range().read()).await?);
+                    }
+                    let (mut response, rest) = split(start(call).await?);
                     let landed = loans.land(&mut response).await?;
                     Ok(Received::new(rest, response, landed))
                 });
@@ -199,7 +222,14 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
             });
             let received = received.await;
             loans.take_back().await;
-            received
+
+            let mut received = received?;
+            if let Some(file) = target_file {
+                // A cancellation waits for this write, so that the file is the caller's again when the call has raised.
+                let mut block = Some(Ok(mem::take(&mut received.attachment)));
+                received.landed = Box::pin(file.write(move |_| Poll::Ready(block.take()))).await? as usize;
+            }
+            Ok(received)
         };
         Op::new(work).cancelled_by(cancellation)
     }
@@ -219,7 +249,7 @@ struct Received<T> {
     body: T,
     metadata: Metadata,
     attachment: Bytes,
-    /// How many bytes of the attachment are in the caller's arrays instead.
+    /// How many bytes of the attachment are in the caller's arrays or file instead.
     landed: usize,
     transport: &'static str,
     attempts: u32,

@@ -1,5 +1,7 @@
 //! A message of a stream, which is never joined into one buffer.
 
+use std::{iter, mem};
+
 use ucrpc::{
     __generated::prost::{
         self, DecodeError,
@@ -7,22 +9,56 @@ use ucrpc::{
         encoding::{DecodeContext, WireType},
     },
     Streaming,
-    raw::{streaming::StreamSender, wire::Segments},
+    raw::{__private::Extra, streaming::StreamSender, wire::Segments},
 };
 
-/// Its encoding is exactly its bytes.
+use crate::file::OpenFile;
+
+/// Its encoding is exactly its `pieces`.
 #[derive(Debug, Default)]
 pub(crate) struct Item {
     pub(crate) pieces: Segments,
+    pub(crate) attachment: Segments,
+    /// If this is set, the item stands for all blocks of the file's range.
+    file: Option<Box<OpenFile>>,
     watched: Option<StreamSender<()>>,
 }
 
 impl Item {
     pub(crate) fn new(pieces: impl Into<Segments>) -> Self {
-        Self { pieces: pieces.into(), watched: None }
+        Self { pieces: pieces.into(), ..Self::default() }
     }
 
-    /// Returns a stream that ends when this item has left its queue.
+    pub(crate) fn of_file(file: OpenFile) -> Self {
+        Self { file: Some(Box::new(file)), ..Self::default() }
+    }
+
+    /// The bytes that the item holds in memory.
+    pub(crate) fn len(&self) -> usize {
+        self.pieces.len() + self.attachment.len()
+    }
+
+    pub(crate) fn is_file(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Returns true if `split` would find something.
+    pub(crate) fn has_extra(&self) -> bool {
+        self.is_file() || !self.attachment.is_empty()
+    }
+
+    /// Takes what does not travel in the message.
+    pub(crate) fn split(&mut self) -> Extra<Self> {
+        let Some(file) = self.file.take() else { return Extra::Attachment(mem::take(&mut self.attachment)) };
+        let mut watched = self.watched.take();
+        let end = iter::from_fn(move || {
+            drop(watched.take());
+            None
+        });
+        Extra::Instead(file.range().into_stream().followed_by(Streaming::iter(end)))
+    }
+
+    /// Returns a stream that ends when this item has left its queue, or when the whole range of its file has been read.
     pub(crate) fn watch(&mut self) -> Streaming<()> {
         let (watched, end) = Streaming::channel(1);
         self.watched = Some(watched);

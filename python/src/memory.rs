@@ -1,6 +1,7 @@
 //! Python's memory for ucrpc, and ucrpc's memory for Python.
 
 pub(crate) mod buffer;
+pub(crate) mod descriptor;
 pub(crate) mod device;
 pub(crate) mod dlpack;
 pub(crate) mod export;

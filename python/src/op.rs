@@ -46,12 +46,17 @@ enum State {
 pub(crate) struct Cancellation(Arc<AtomicBool>);
 
 impl Cancellation {
+    /// Fails once the operation has been cancelled. The operation is polled then, so this needs no waker.
+    pub(crate) fn check(&self) -> Result<(), Status> {
+        if self.0.load(Ordering::Relaxed) { Err(Status::cancelled("the caller has given up")) } else { Ok(()) }
+    }
+
     /// Runs `future` until it ends or the operation is cancelled, and drops it before it returns.
     pub(crate) async fn guard<T>(&self, future: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let mut future = pin!(future);
-        poll_fn(|cx| match self.0.load(Ordering::Relaxed) {
-            true => Poll::Ready(Err(Status::cancelled("the caller has given up"))),
-            false => future.as_mut().poll(cx),
+        poll_fn(|cx| {
+            self.check()?;
+            future.as_mut().poll(cx)
         })
         .await
     }

@@ -21,6 +21,7 @@ use crate::{
     batches::Batches,
     errors::{Entries, Failure, ReceivedEntries, invalid, to_duration, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
+    file::OpenFile,
     item::Item,
     layout::{self, Packed},
     lock::lock,
@@ -35,8 +36,8 @@ const SOCKET_BUFFER: usize = 4 << 20;
 /// No claim has this id.
 const NO_CLAIM: u64 = u64::MAX;
 
-/// The metadata of a response, and its arrays, which must never change again.
-type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
+/// The metadata of a response, its arrays, which must never change again, and the file to attach instead.
+type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>, Option<OpenFile>)>;
 
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Request {
@@ -114,8 +115,9 @@ impl Request {
     }
 
     fn respond(&self, body: Body, parts: Parts<'_>) -> PyResult<()> {
-        let extras = parts.map(|(entries, arrays)| {
-            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into() })
+        let extras = parts.map(|(entries, arrays, file)| {
+            let file = file.map(Box::new);
+            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into(), file })
         });
         self.exchange.answer(Ok((body, extras.transpose()?)));
         Ok(())
@@ -240,7 +242,7 @@ impl Request {
     fn reply_packed(&self, message: &[u8], arrays: &Packed) -> PyResult<()> {
         let mut metadata = Metadata::new();
         metadata.append(layout::KEY, arrays.description.clone()).map_err(invalid)?;
-        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into() });
+        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into(), file: None });
         Ok(())
     }
 

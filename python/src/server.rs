@@ -1,9 +1,8 @@
 //! Starting and stopping a server.
 
 use std::{
-    io,
     net::TcpListener,
-    os::fd::{FromRawFd, RawFd},
+    os::fd::RawFd,
     sync::{Arc, Mutex},
 };
 
@@ -19,6 +18,7 @@ use crate::{
     inbox::Inbox,
     limits,
     lock::lock,
+    memory::descriptor::duplicate,
     op::Op,
     own_calls::Places,
     service::{Declaration, PythonService, identify},
@@ -33,17 +33,6 @@ const RUNNING_BYTES: u64 = 1 << 30;
 enum Endpoint {
     Address(String),
     Socket(RawFd),
-}
-
-/// Python's socket keeps its own descriptor.
-fn duplicate(socket: RawFd) -> io::Result<TcpListener> {
-    // SAFETY: this call takes any number, and touches no memory.
-    let copy = unsafe { libc::fcntl(socket, libc::F_DUPFD_CLOEXEC, 0) };
-    if copy < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptor is new, so nobody else owns it.
-    Ok(unsafe { TcpListener::from_raw_fd(copy) })
 }
 
 /// The attributes of `ServerSettings` in `_serving.py`.
@@ -92,7 +81,7 @@ impl Server {
         for endpoint in settings.endpoints {
             builder = match endpoint {
                 Endpoint::Address(address) => builder.listen(address),
-                Endpoint::Socket(socket) => builder.listen_on(duplicate(socket)?),
+                Endpoint::Socket(socket) => builder.listen_on(TcpListener::from(duplicate(socket)?)),
             };
         }
         for (name, methods) in services {

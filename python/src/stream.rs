@@ -1,44 +1,37 @@
-//! The two ends of a stream of serialized messages.
+//! The reading end of a stream of serialized messages.
 
 use std::{
-    collections::VecDeque,
     future::poll_fn,
-    pin::pin,
     process,
     sync::{Arc, Mutex, Weak},
-    task::{Context, Poll, Wake, Waker},
+    task::{Context, Poll, Wake, Waker, ready},
 };
 
-use pyo3::{exceptions::PyRuntimeError, prelude::*, types::PyBytes};
+use pyo3::{
+    exceptions::{PyBaseException, PyRuntimeError},
+    prelude::*,
+    types::PyBytes,
+};
 use ucrpc::{
     Bytes, Code, Status, Streaming,
-    raw::{__private::batches_of_call, streaming::StreamSender},
+    raw::{
+        __private::{batches_of_call, expand, poll_attached},
+        wire::Segments,
+    },
     transport::__private::PerProcess,
 };
 
 use crate::{
-    batches::{BATCH, Batches},
+    batches::Batches,
     cancel_scope::{Watch, cancelled},
-    errors::{Failure, to_exception, to_status},
+    errors::to_exception,
+    file::OpenFile,
     item::Item,
     lock::lock,
-    memory::export::{Copies, PIECE, Writable, copying},
+    memory::export::Writable,
     op::{Cancellation, Op},
     unread::Unread,
 };
-
-/// How many messages a producer may be ahead of the stream's window. With only a few, its thread would take turns with the dispatcher's
-/// all the time.
-const AHEAD: usize = 256;
-
-/// How many of the messages that are ahead may have more than `SHORT_ITEM` bytes.
-const LONG_AHEAD: usize = 8;
-
-/// `AHEAD` messages of this many bytes take 1 MiB.
-const SHORT_ITEM: usize = 4 << 10;
-
-/// The producer of a message with more bytes of arrays is not ahead at all.
-const LARGE_ITEM: usize = 2 << 20;
 
 /// `gather` returns after so many messages, because short ones may keep much larger buffers alive.
 const MAX_GATHERED: usize = 64;
@@ -66,23 +59,45 @@ struct Reading {
     /// What has left `messages`, and waits for `pop`.
     next: Option<Result<Item, Status>>,
     reader: Option<Waker>,
+    /// `close` has dropped messages that were not read.
+    is_cut: bool,
 }
 
 impl Reading {
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let (Some(messages), None) = (&mut self.messages, &self.next) else { return Poll::Ready(()) };
-        let Poll::Ready(next) = pin!(messages.next()).poll(cx) else {
+        let mut attachment = Segments::new();
+        let Poll::Ready(mut next) = poll_attached(messages, cx, &mut attachment) else {
             self.reader = Some(cx.waker().clone());
             return Poll::Pending;
         };
 
-        if next.is_none() {
-            self.messages = None;
+        match &mut next {
+            Some(Ok(item)) => item.attachment = attachment,
+            Some(Err(_)) => {}
+            None => self.messages = None,
         }
         self.next = next;
         self.reader = None;
         Poll::Ready(())
     }
+
+    /// Takes the attachment of the next message. Unlike for `pop`, a stream that was closed early is an error.
+    fn poll_attachment(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        ready!(self.poll_ready(cx));
+        Poll::Ready(match self.next.take() {
+            Some(item) => Some(item.map(|item| item.attachment.into_bytes())),
+            None => self.is_cut.then(|| Err(Status::cancelled("the stream was closed before its end"))),
+        })
+    }
+}
+
+/// Drops the messages, which cancels their call, and lets each further read raise `status`.
+fn fail(reading: &Mutex<Reading>, status: Status) {
+    let failed = Reading { next: Some(Err(status)), ..Reading::default() };
+    let Reading { messages, reader, .. } = std::mem::replace(&mut *lock(reading), failed);
+    drop(messages);
+    reader.into_iter().for_each(Waker::wake);
 }
 
 /// Waking it cancels a stream that has not ended, even if nobody is reading that.
@@ -128,7 +143,17 @@ impl Receiver {
 
     /// Takes the messages, so that ucrpc sends them.
     pub(crate) fn take(&self) -> PyResult<Streaming<Item>> {
-        lock(&self.reading).messages.take().ok_or_else(|| PyRuntimeError::new_err("the stream is closed"))
+        let items =
+            lock(&self.reading).messages.take().ok_or_else(|| PyRuntimeError::new_err("the stream is closed"))?;
+        Ok(expand(items, Item::split))
+    }
+
+    fn check_process(&self, py: Python<'_>) -> PyResult<()> {
+        if self.is_inherited() {
+            let status = Status::new(Code::ECLOSE, "the stream belongs to the parent process: open another one");
+            return Err(to_exception(py, &status));
+        }
+        Ok(())
     }
 
     fn is_inherited(&self) -> bool {
@@ -140,11 +165,7 @@ impl Receiver {
 impl Receiver {
     /// Waits for a message, an error or the end.
     fn ready(&self, py: Python<'_>) -> PyResult<Op> {
-        if self.is_inherited() {
-            let status = Status::new(Code::ECLOSE, "the stream belongs to the parent process: open another one");
-            return Err(to_exception(py, &status));
-        }
-
+        self.check_process(py)?;
         let reading = self.reading.clone();
         let ready = poll_fn(move |cx| lock(&reading).poll_ready(cx).map(|()| Ok(None::<bool>)));
         Ok(Op::new(ready).light(true))
@@ -164,7 +185,7 @@ impl Receiver {
     fn pop(&self, py: Python<'_>) -> PyResult<Option<Unread>> {
         let mut reading = lock(&self.reading);
         match reading.next.take() {
-            Some(Ok(message)) => Ok(Some(Unread::of(message.pieces))),
+            Some(Ok(message)) => Ok(Some(Unread::of_item(message))),
             Some(Err(status)) => {
                 reading.next = Some(Err(status.clone()));
                 // Making the exception runs Python code.
@@ -174,6 +195,32 @@ impl Receiver {
             None if reading.messages.is_none() => Ok(None),
             None => Err(PyRuntimeError::new_err("another reader has taken the message")),
         }
+    }
+
+    /// Fails the stream because its reader has not taken the attachment of a message, and returns that exception.
+    fn refuse_attachment(&self, py: Python<'_>) -> Py<PyBaseException> {
+        let text = "a message of the stream has an attachment: read the stream with with_attachments() or write_to()";
+        let status = Status::failed_precondition(text);
+        fail(&self.reading, status.clone());
+        to_exception(py, &status).into_value(py)
+    }
+
+    /// Writes the attachments of all remaining messages to a file, and gives the number of their bytes. After a failure or a
+    /// cancellation, nobody knows which of them are in the file, so the stream fails.
+    fn write_to(&self, py: Python<'_>, file: OpenFile) -> PyResult<Op> {
+        self.check_process(py)?;
+        let cancellation = Cancellation::default();
+        let (reading, signal) = (self.reading.clone(), cancellation.clone());
+
+        let work = async move {
+            let source = reading.clone();
+            let next = move |cx: &mut Context<'_>| {
+                signal.check()?;
+                lock(&source).poll_attachment(cx)
+            };
+            file.write(next).await.inspect_err(|status| fail(&reading, status.clone()))
+        };
+        Ok(Op::new(work).cancelled_by(cancellation))
     }
 
     /// Fills `targets` with the `unread` bytes and then with those of the next messages, and leaves the rest in `unread`. Gives
@@ -226,7 +273,8 @@ impl Receiver {
         }
 
         let mut reading = lock(&self.reading);
-        let Reading { messages, next, reader } = std::mem::take(&mut *reading);
+        let Reading { messages, next, reader, is_cut } = std::mem::take(&mut *reading);
+        reading.is_cut = is_cut || messages.is_some();
         reading.next = next.filter(Result::is_err);
         drop(reading);
 
@@ -252,131 +300,4 @@ where
         }
         work.as_mut().poll(cx)
     }))
-}
-
-struct Queue {
-    items: StreamSender<Item>,
-    /// A stream for each of the last long items, which ends when that item has left the queue.
-    long_items: VecDeque<Streaming<()>>,
-}
-
-#[pyclass(frozen, module = "ucrpc._native")]
-pub(crate) struct Sender(Arc<Mutex<Option<Queue>>>);
-
-impl Sender {
-    /// Gives false if nobody reads the stream any more. Dropping the future after its first poll makes the stream fail.
-    fn send_item(&self, mut item: Item, is_large: bool) -> impl Future<Output = bool> + use<> {
-        let shared = self.0.clone();
-        let mut queued = (item.pieces.len() > SHORT_ITEM).then(|| item.watch());
-        async move {
-            let Some(mut queue) = lock(&shared).take() else { return false };
-            if queued.is_some()
-                && queue.long_items.len() == LONG_AHEAD
-                && let Some(mut oldest) = queue.long_items.pop_front()
-            {
-                oldest.next().await;
-            }
-            if queue.items.send(item).await.is_err() {
-                return false;
-            }
-            queue.long_items.extend(queued.take_if(|_| !is_large));
-            *lock(&shared) = Some(queue);
-
-            if let Some(mut queued) = queued {
-                queued.next().await;
-            }
-            true
-        }
-    }
-
-    /// Makes each piece when there is room for it, and sends it as a message.
-    fn send_each(&self, pieces: impl Iterator<Item = Bytes> + Send + 'static, replies: Option<&Receiver>) -> Op {
-        let sender = Self(self.0.clone());
-        unless_replied(replies, async move {
-            for piece in pieces {
-                let is_large = piece.len() > LARGE_ITEM;
-                if !sender.send_item(Item::new(piece), is_large).await {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        })
-    }
-}
-
-#[pymethods]
-impl Sender {
-    /// Copies `bytes`, or a list of buffers, into one message. The operation waits for room, and gives false if nobody reads the
-    /// stream any more. Cancelling it makes the stream fail.
-    fn send(&self, message: &Bound<'_, PyAny>) -> PyResult<Op> {
-        let mut item = Item::default();
-        let mut is_large = false;
-        if let Ok(bytes) = message.cast::<PyBytes>() {
-            item.pieces = Bytes::copy_from_slice(bytes.as_bytes()).into();
-        } else {
-            let mut copies = Copies::new(&message.extract::<Vec<_>>()?, PIECE)?;
-            let len = copies.bytes_left();
-            item.pieces = copying(message.py(), len, || copies.by_ref().collect());
-            is_large = len > LARGE_ITEM;
-        }
-
-        let sending = self.send_item(item, is_large);
-        Ok(Op::new(async { Ok(sending.await) }).light(true))
-    }
-
-    /// Like `send`, but gives `None` instead of an operation if the message has found room at once. An event loop must not use
-    /// this, because it may skip the turn in which a producer lets other tasks run.
-    fn send_at_once(&self, message: &[u8]) -> Option<Op> {
-        let mut sending = Box::pin(self.send_item(Item::new(Bytes::copy_from_slice(message)), false));
-        match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(true) => None,
-            Poll::Ready(false) => Some(Op::new(async { Ok(false) }).light(true)),
-            Poll::Pending => Some(Op::new(async { Ok(sending.await) }).light(true)),
-        }
-    }
-
-    /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
-    /// something to read.
-    fn send_pieces(
-        &self,
-        buffers: Vec<Bound<'_, PyAny>>,
-        as_batches: bool,
-        replies: Option<&Receiver>,
-    ) -> PyResult<Op> {
-        Ok(self.send_each(copies(&buffers, as_batches)?, replies))
-    }
-
-    /// Does the same for the pieces of `unread`, without a copy.
-    fn forward(&self, unread: &Unread, replies: Option<&Receiver>) -> Op {
-        self.send_each(lock(&unread.0).split_to(usize::MAX).into_iter(), replies)
-    }
-
-    fn finish(&self) {
-        lock(&self.0).take().into_iter().for_each(|queue| queue.items.finish());
-    }
-
-    fn fail(&self, failure: Failure) {
-        let status = to_status(failure);
-        if let Some(queue) = lock(&self.0).take() {
-            queue.items.fail(status);
-        }
-    }
-}
-
-fn copies(buffers: &[Bound<'_, PyAny>], as_batches: bool) -> PyResult<Copies> {
-    Copies::new(buffers, if as_batches { BATCH } else { PIECE })
-}
-
-/// Makes the copies of `Sender.send_pieces` at once, for `Sender.forward`.
-#[pyfunction]
-pub(crate) fn copy_pieces(buffer: &Bound<'_, PyAny>, as_batches: bool) -> PyResult<Unread> {
-    let mut copies = copies(std::slice::from_ref(buffer), as_batches)?;
-    Ok(Unread::of(buffer.py().detach(|| copies.by_ref().collect::<Vec<_>>())))
-}
-
-#[pyfunction]
-pub(crate) fn pipe() -> (Sender, Receiver) {
-    let (items, messages) = Streaming::channel(AHEAD);
-    let queue = Queue { items, long_items: VecDeque::new() };
-    (Sender(Arc::new(Mutex::new(Some(queue)))), Receiver::new(messages))
 }

@@ -13,6 +13,7 @@ use ucrpc::{Bytes, raw::wire::Segments};
 
 use crate::{
     errors::invalid,
+    item::Item,
     json::format,
     layout,
     lock::lock,
@@ -100,13 +101,17 @@ impl Pieces {
     }
 }
 
-/// An attachment or a message of a stream. It has one reader.
+/// The attachment of a call, or a message of a stream followed by that message's attachment. It has one reader.
 #[pyclass(frozen, module = "ucrpc._native")]
-pub(crate) struct Unread(pub(crate) Arc<Mutex<Pieces>>);
+pub(crate) struct Unread(pub(crate) Arc<Mutex<Pieces>>, Mutex<Segments>);
 
 impl Unread {
     pub(crate) fn of(pieces: impl Into<Segments>) -> Self {
-        Self(Arc::new(Mutex::new(Pieces(pieces.into().into_vec().into()))))
+        Self(Arc::new(Mutex::new(Pieces(pieces.into().into_vec().into()))), Mutex::default())
+    }
+
+    pub(crate) fn of_item(item: Item) -> Self {
+        Self(Self::of(item.pieces).0, Mutex::new(item.attachment))
     }
 
     fn take<'py>(&self, py: Python<'py>, len: usize) -> PyResult<Bound<'py, PyBytes>> {
@@ -135,6 +140,16 @@ impl Unread {
 
     fn __len__(&self) -> usize {
         lock(&self.0).len()
+    }
+
+    /// True if the message has an attachment that nobody has taken.
+    #[getter]
+    fn has_attachment(&self) -> bool {
+        !lock(&self.1).is_empty()
+    }
+
+    fn take_attachment(&self) -> Option<Buffer> {
+        Buffer::of_attachment(std::mem::take(&mut *lock(&self.1)).into_bytes())
     }
 
     fn read<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {

@@ -7,7 +7,7 @@ from ._async_server import AsyncServer
 from ._async_stream import AsyncStream
 from ._caller import detached
 from ._channel import Channel, Stream
-from ._context import Context, Requests, context
+from ._context import Context, context
 from ._errors import (
     Aborted,
     AlreadyExists,
@@ -27,12 +27,15 @@ from ._errors import (
     Unimplemented,
     Unknown,
 )
+from ._file import File
 from ._futures import future
 from ._interceptors import ClientCall
+from ._items import Attached
 from ._memory import Region, freeze
 from ._native import Tls
 from ._options import CallOptions, ChannelOptions, StreamOptions
 from ._received import Reply
+from ._requests import Requests
 from ._server import Server, serve
 from ._service import Method, Service
 from ._serving import ServerOptions
@@ -45,6 +48,7 @@ __all__ = [
     "AsyncChannel",
     "AsyncServer",
     "AsyncStream",
+    "Attached",
     "CallOptions",
     "Cancelled",
     "Channel",
@@ -55,6 +59,7 @@ __all__ = [
     "DataLoss",
     "DeadlineExceeded",
     "FailedPrecondition",
+    "File",
     "Internal",
     "InvalidArgument",
     "Method",

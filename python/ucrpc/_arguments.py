@@ -6,17 +6,17 @@ import inspect
 import math
 import types
 import typing
-from collections import abc
 from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 
-from . import _json, _native, _unset, _values
+from . import _json, _native, _stream_hints, _unset, _values
 from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in, has_changed_keys
 from ._decorators import is_generator, signature_of
 from ._dtypes import Array
 from ._errors import Internal, InvalidArgument, RpcError
+from ._items import Encoded
 from ._layout import Malformed
 from ._logging import log
 from ._unset import NOTHING, Unset
@@ -35,7 +35,8 @@ _ACCEPTED: dict[Any, tuple[type, ...]] = {
 }
 
 
-_STREAMS = (abc.Iterator, abc.Iterable, abc.Generator, abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
+ARGUMENTS = "$arguments"
+"""The array with the JSON of the other arguments, in a call whose client streams and which so has no message."""
 
 # A peer can refer to one array many times. Where each reference may be copied, the repeats have so many bytes at most.
 _MAX_REPEATED = 64 << 20
@@ -56,6 +57,8 @@ class Signature:
         self._required = {it.name for it in named if it.default is it.empty}
 
         self.is_stream = is_generator(function)
+        self.upload: str | None = None
+        """The parameter that the client streams."""
         self.max_repeated = math.inf
         self.may_return_arrays = True
         self._read_annotations(function)
@@ -80,8 +83,16 @@ class Signature:
         return _native.encode(result, _json.simplifier, _json.key_text, packs)[:2]
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
-        """The function's result, or an item of its stream. Raises `Malformed`."""
+        """The function's result. Raises `Malformed`."""
         return _json.decode(message, arrays)
+
+    def encode_item(self, item: Any, packs: bool) -> Encoded:
+        """Encodes an item of the function's stream. Raises `Malformed` as `encode_result` does."""
+        return _json.to_item(*self.encode_result(item, packs))
+
+    def decode_item(self, item: _native.Unread) -> Any:
+        """Decodes an item of the function's stream. A block of a file has no message, and gives `None`."""
+        return self.result(*_json.from_item(item)) if item or not item.has_attachment else None
 
     def arguments(self, message: bytes, arrays: dict[str, Array]) -> dict[str, Any]:
         """Raises `Malformed` or `InvalidArgument`."""
@@ -143,22 +154,38 @@ class TypedSignature(Signature):
             ) from None
 
         result = hints.pop("return", Any)
-        if (typing.get_origin(result) or result) in _STREAMS:
+        if _stream_hints.is_stream(result):
             self.is_stream = True
-            result = next(iter(typing.get_args(result)), Any)
+            result = _stream_hints.message_of(result)
         result = Any if result in (typing.NoReturn, typing.Never) else result
         self._result = _Slot(result, f"the result of {title}", is_argument=False)
         self.may_return_arrays = self._result.converter.may_have_arrays
 
-        self._parameters = signature_of(function).parameters
+        self._parameters = dict(signature_of(function).parameters)
+        self._separate_upload(hints, title)
         self._slots = {
             name: _Slot(hints.get(name, Any), f"the argument {name!r} of {title}", is_argument=True)
             for name in self._parameters
         }
         self._takes_models = any(it.has_models for it in self._slots.values())
         self._watches_arguments = True
-        if any(it.converter.may_copy for it in (self._result, *self._slots.values())):
+        if any(it.converter.may_copy for it in (self._result, *self._requests, *self._slots.values())):
             self.max_repeated = _MAX_REPEATED
+
+    def _separate_upload(self, hints: dict[str, Any], title: str) -> None:
+        """Removes the parameter that the client streams from those that travel in the JSON."""
+        names = [name for name, hint in hints.items() if name in self._named and _stream_hints.is_stream(hint)]
+        if len(names) > 1:
+            raise TypeError(f"{title} can take only one stream, but has {' and '.join(names)}")
+
+        self._requests: list[_Slot] = []
+        """Has the slot for the items of that stream, if there is one."""
+        for name in names:
+            self.upload = name
+            self._requests.append(_Slot(_stream_hints.message_of(hints[name]), f"an item of {name!r} of {title}", True))
+            del self._parameters[name]
+            self._named.remove(name)
+            self._required.discard(name)
 
     @functools.cached_property
     def defaults(self) -> dict[str, Any]:
@@ -195,21 +222,30 @@ class TypedSignature(Signature):
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
-        message, arrays, has_other_keys = _native.encode(result, simplifier, key_text, packs)
-        if self._result.watches_sending:
-            self._result.audit.sending(result, has_other_keys and has_changed_keys(message))
-        return message, arrays
+        return self._result.encode(result, packs)
 
     def result(self, message: bytes, arrays: dict[str, Array]) -> Any:
-        slot = self._result
-        plain = _json.decode(message, arrays, self.max_repeated)
+        return self._result.decode(message, arrays, self.max_repeated)
+
+    def encode_item(self, item: Any, packs: bool) -> Encoded:
+        return self._result.encode_item(item, packs)
+
+    def decode_item(self, item: _native.Unread) -> Any:
+        return self._result.decode_item(item, self.max_repeated)
+
+    def encode_request(self, item: Any) -> Encoded:
+        """Encodes an item of the client's stream. Raises `InvalidArgument` if it would arrive as another value."""
         try:
-            result = slot.converter.convert(plain, _unset.find(message, plain) if slot.has_models else NOTHING)
-            if slot.watches_receiving:
-                slot.audit.received(plain, result, message)
+            return self._requests[0].encode_item(item, True)
+        except Malformed as change:
+            raise InvalidArgument(str(change)) from None
+
+    def decode_request(self, item: _native.Unread) -> Any:
+        """Decodes an item of the client's stream. Raises `InvalidArgument`."""
+        try:
+            return self._requests[0].decode_item(item, self.max_repeated)
         except Malformed as error:
-            raise Malformed(f"the result does not fit its annotation: {error}") from None
-        return result
+            raise InvalidArgument(f"in the stream {self.upload!r}, {error}") from None
 
     def check_form(self, name: str, plain: Any) -> None:
         converter = self._slots[name if self._others is None or name in self._named else self._others].converter
@@ -247,7 +283,7 @@ class TypedSignature(Signature):
 
 
 class _Slot:
-    """A parameter or a result. Small calls read only its plain attributes."""
+    """A parameter, a result, or the items of a stream. Small calls read only its plain attributes."""
 
     def __init__(self, hint: Any, what: str, is_argument: bool):
         self.what = what
@@ -264,6 +300,34 @@ class _Slot:
             audit = self._audit = Audit(self.converter, self.what, self._is_argument)
             self.watches_sending, self.watches_receiving = audit.watches_sending, audit.watches_receiving
         return self._audit
+
+    def encode(self, value: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
+        """Encodes a value that is a whole message. Raises `Malformed` if it would arrive as another one."""
+        message, arrays, has_other_keys = _native.encode(value, simplifier, key_text, packs)
+        if self.watches_sending:
+            self.audit.sending(value, has_other_keys and has_changed_keys(message))
+        return message, arrays
+
+    def decode(self, message: bytes, arrays: dict[str, Array], max_repeated: float) -> Any:
+        """Decodes a value that is a whole message. Raises `Malformed`."""
+        plain = _json.decode(message, arrays, max_repeated)
+        try:
+            value = self.converter.convert(plain, _unset.find(message, plain) if self.has_models else NOTHING)
+            if self.watches_receiving:
+                self.audit.received(plain, value, message)
+        except Malformed as error:
+            subject = "an item" if self._is_argument else "the result"
+            raise Malformed(f"{subject} does not fit its annotation: {error}") from None
+        return value
+
+    def encode_item(self, item: Any, packs: bool) -> Encoded:
+        message, arrays = self.encode(item, packs)
+        return _json.to_item(message, arrays) if arrays else message
+
+    def decode_item(self, item: _native.Unread, max_repeated: float) -> Any:
+        if not item and item.has_attachment:
+            return None
+        return self.decode(*_json.from_item(item), max_repeated)
 
 
 def _check_for(hint: Any) -> Callable[[Any], bool]:

@@ -2,15 +2,17 @@
 
 import asyncio
 import functools
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from typing import Any, ParamSpec, Self, TypeAlias, TypeVar, Unpack, cast, overload
 
 from . import _device, _native, _steps
 from ._async_stream import AsyncStream, send_all
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, is_detached, not_a_message, parent
 from ._errors import RpcError
+from ._file import File
 from ._interceptors import Interception
+from ._items import Attached, Decoder, Encoded, encode_items, raw_message
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
 from ._received import Reply, unpack_response
@@ -19,6 +21,8 @@ from ._tracebacks import releasing_arrays
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_RawItems: TypeAlias = Iterable[bytes | Attached[bytes] | File] | AsyncIterable[bytes | Attached[bytes] | File]
 
 
 class AsyncChannel(Caller):
@@ -49,7 +53,20 @@ class AsyncChannel(Caller):
         body, parts, route = await finish(native.call(method, message, prepared, parent()))
         return Reply(body, unpack_response(parts, prepared, body), route)
 
-    async def _upload(self, method: str, requests: AsyncIterator[bytes], options: CallOptions) -> Reply[bytes]:
+    async def upload(self, method: str, messages: _RawItems, **options: Unpack[CallOptions]) -> Reply[bytes]:
+        """Streams serialized messages to a method that answers with one."""
+        with releasing_arrays:
+            return await self._upload(method, encode_items(raw_message, messages), options)
+
+    def open(
+        self, method: str, message: bytes | _RawItems = b"", **options: Unpack[StreamOptions]
+    ) -> AsyncStream[bytes]:
+        """Calls a method that streams serialized messages. If the client streams too, `message` is an iterable."""
+        request = message if isinstance(message, bytes) else encode_items(raw_message, message)
+        with releasing_arrays:
+            return self._open(method, request, _native.Unread.read, cast(CallOptions, options))
+
+    async def _upload(self, method: str, requests: AsyncIterator[Encoded], options: CallOptions) -> Reply[bytes]:
         producer = Producer()
         call = self._hooked(method, producer.messages, options)
         sending = asyncio.create_task(send_all(requests, producer))
@@ -64,8 +81,8 @@ class AsyncChannel(Caller):
     def _open(
         self,
         method: str,
-        request: bytes | AsyncIterator[bytes],
-        decode: Callable[[_native.Unread], T],
+        request: bytes | AsyncIterator[Encoded],
+        decode: Decoder[T],
         options: CallOptions,
     ) -> AsyncStream[T]:
         native = self._native or self._reopen()
@@ -79,8 +96,8 @@ class AsyncChannel(Caller):
         self,
         native: _native.Channel,
         method: str,
-        request: bytes | AsyncIterator[bytes],
-        decode: Callable[[_native.Unread], T],
+        request: bytes | AsyncIterator[Encoded],
+        decode: Decoder[T],
         options: CallOptions,
         interception: Interception | None,
     ) -> AsyncStream[T]:
@@ -148,12 +165,20 @@ class AsyncChannel(Caller):
         return function
 
     async def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if binding.uploads:
+            items, options = binding.encode_upload(args, kwargs)
+            requests = encode_items(binding.encode_request, items)
+            return binding.result_of(await self._upload(binding.path, requests, options))
+
         call = binding.start(args, kwargs)
         if isinstance(call, tuple):
             return binding.decode(await finish(call[0]), call[1])
         return await _steps.run_async(call)
 
     def _invoke_stream(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncStream[Any]:
+        if binding.uploads:
+            items, options = binding.encode_upload(args, kwargs)
+            return self._open(binding.path, encode_items(binding.encode_request, items), binding.decode_item, options)
         message, options = binding.encode_opening(args, kwargs)
         return self._open(binding.path, message, binding.decode_item, options)
 

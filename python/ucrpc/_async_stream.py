@@ -1,13 +1,16 @@
 """The stream of a client on asyncio, and what a cancellation does to it."""
 
 import asyncio
+import functools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Self, TypeAlias, TypeVar
 
 from . import _native
 from ._caller import Producer
 from ._errors import Cancelled, RpcError
+from ._file import File, for_writing
 from ._interceptors import Interception
+from ._items import Decoder, Encoded, with_attachment
 from ._reactor import Resumable, call_on, finish
 from ._received import Answered, Contents, Route, unpack_response
 
@@ -15,7 +18,7 @@ T_co = TypeVar("T_co", covariant=True)
 Start: TypeAlias = Callable[[bytes | _native.Receiver], _native.Op]
 
 
-async def send_all(requests: AsyncIterator[bytes], producer: Producer) -> None:
+async def send_all(requests: AsyncIterator[Encoded], producer: Producer) -> None:
     try:
         async for request in requests:
             if not await finish(producer.sender.send(request)):
@@ -31,7 +34,7 @@ async def send_all(requests: AsyncIterator[bytes], producer: Producer) -> None:
 class _Call:
     """The state of an `AsyncStream`. Tracebacks and callbacks may refer to it without keeping the stream alive."""
 
-    def __init__(self, start: Start, request: bytes | AsyncIterator[bytes]):
+    def __init__(self, start: Start, request: bytes | AsyncIterator[Encoded]):
         self.contents: Contents | None = None
         self.route: Route | None = None
         self.interception: Interception | None = None
@@ -96,7 +99,8 @@ class _Call:
         finally:
             self._is_reading = False
 
-    async def read(self) -> _native.Unread | None:
+    async def read(self, file: _native.OpenFile | None = None) -> Any:
+        """Returns the next message, or with `file` the number of bytes written there. `None` after the end."""
         if self._is_reading:
             raise RuntimeError("another task is reading this stream")
 
@@ -106,8 +110,11 @@ class _Call:
             if not isinstance(self._state, _native.Receiver):
                 await self._open()
             if isinstance(messages := self._state, _native.Receiver):
-                await finish(messages.ready())
-                message = messages.pop()
+                if file is None:
+                    await finish(messages.ready())
+                    message = messages.pop()
+                else:
+                    message = await finish(messages.write_to(file))
             if isinstance(self._state, RpcError):
                 raise self._state
         except RpcError as error:
@@ -118,9 +125,14 @@ class _Call:
         finally:
             self._is_reading = False
 
-        if message is None:
+        if message is None or file is not None:
             self._end(None)
         return message
+
+    def refuse_attachment(self) -> RpcError:
+        assert isinstance(self._state, _native.Receiver)
+        self.fail(error := self._state.refuse_attachment())
+        return error
 
     def end_with(self, task: asyncio.Task[Any] | None) -> None:
         """Names the task whose cancellation cancels the call. `async with` leaves that to the end of its block."""
@@ -181,9 +193,11 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
     response that opened the stream. A cancelled read leaves its message in the stream. Closing or dropping the stream
     cancels the call. Outside `async with`, so does cancelling a task that is in an `async for` over it. Further
     reads then raise `Cancelled`. A task that leaves its loop through `asyncio.timeout` can go on reading.
+    A message with an attachment fails the stream with `FailedPrecondition`, unless `with_attachments` or `write_to`
+    reads it.
     """
 
-    def __init__(self, start: Start, request: bytes | AsyncIterator[bytes], decode: Callable[[_native.Unread], T_co]):
+    def __init__(self, start: Start, request: bytes | AsyncIterator[Encoded], decode: Decoder[T_co]):
         self._call = _Call(start, request)
         self._decode = decode
 
@@ -203,10 +217,32 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
             message = await self._call.read()
             if message is None:
                 raise StopAsyncIteration
-            return self._decode(message)
+            value = self._decode(message)
+            if message.has_attachment:
+                raise self._call.refuse_attachment()
+            return value
         finally:
             # A traceback keeps this frame, often in a cycle, and must not keep a dropped stream open.
             del self
+
+    def with_attachments(self) -> "AsyncStream[tuple[T_co, memoryview]]":
+        """Returns a view of this stream that gives each message with its attachment, which is like `attachment`."""
+        return _View(self, functools.partial(with_attachment, self._decode))
+
+    async def write_to(self, file: File) -> int:
+        """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
+
+        The messages themselves are dropped. If this raises or is cancelled after it has begun, the call is cancelled,
+        and each further read raises. Closing the stream before its end makes this raise `Cancelled`.
+        """
+        try:
+            written: int | None = await self._call.read(for_writing(file))
+        except asyncio.CancelledError:
+            self._call.fail(Cancelled("the task that wrote the stream to a file was cancelled"))
+            raise
+        if written is None:
+            raise Cancelled("the stream was closed before its end")
+        return written
 
     async def aclose(self) -> None:
         """Cancels the call unless it has ended."""
@@ -221,6 +257,18 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
 
     def __del__(self) -> None:
         self._call.close()
+
+
+class _View(AsyncStream[T_co]):
+    """Reads another stream with its own decoder. That stream stays open if only the view is dropped."""
+
+    def __init__(self, stream: AsyncStream[Any], decode: Decoder[T_co]):
+        self._stream = stream
+        self._call = stream._call
+        self._decode = decode
+
+    def __del__(self) -> None:
+        pass
 
 
 class _Loop(AsyncIterator[T_co]):

@@ -7,12 +7,14 @@ import types
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
-from . import _arrays, _device, _errno, _json, _layout, _native
-from ._arguments import TypedSignature, UnknownSignature
+from . import _arrays, _device, _errno, _layout, _native
+from ._arguments import ARGUMENTS, TypedSignature, UnknownSignature
 from ._caller import Caller, parent
 from ._decorators import signature_of
 from ._dtypes import Array
 from ._errors import Unimplemented, bad_request, bad_response
+from ._file import File
+from ._items import Encoded
 from ._layout import Malformed
 from ._options import CALL_OPTIONS, PAYLOAD_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from ._pieces import SUFFIX, Incoming, Outgoing
@@ -75,11 +77,15 @@ class Binding:
         self.path = method if isinstance(method, str) else method._path
         self._signature = _UNKNOWN if isinstance(method, str) else method._signature
         self.is_stream: bool = is_stream or self._signature.is_stream
+        self.uploads = self._signature.upload is not None
         check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - PAYLOAD_OPTIONS)
 
         self._options = options.copy()
+        fills_file = isinstance(options.get("into"), File)
         # `to_targets` refuses a buffer without a name, because a result has no plain attachment.
-        self._into = cast(Mapping[str, _arrays.ArrayLike] | None, self._options.pop("into", None))
+        self._into = cast(
+            Mapping[str, _arrays.ArrayLike] | None, None if fills_file else self._options.pop("into", None)
+        )
         self._lends = self._options.pop("lend", False)
         # The class of a proxy need not be the server's, so its defaults may be others.
         self._declared = method.signature if isinstance(method, _Declared) and method.has_defaults else None
@@ -87,8 +93,8 @@ class Binding:
         # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
         exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
         may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
-        # No checksum covers the messages of a stream, which pieces are.
-        self._pieces_from = 0.0 if may_use_pieces and not options.get("checksum") else math.inf
+        # No checksum covers the messages of a stream, which pieces are. Neither do they have a place for a file.
+        self._pieces_from = 0.0 if may_use_pieces and not (options.get("checksum") or fills_file) else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
         self._is_bare = not (options or self._may_get_huge or caller._hooks)
 
@@ -96,7 +102,10 @@ class Binding:
     def has_deadline(self) -> bool:
         return self._caller._has_deadline(self._options)
 
-    def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
+    def _encode(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], streams: list[Any] | None = None
+    ) -> tuple[bytes, dict[str, Array]]:
+        """Encodes the arguments, except for the one that the client streams, which it adds to `streams`."""
         positional = self._signature.positional
         if len(args) > len(positional):
             raise TypeError(f"{self.path} takes {len(positional)} positional arguments here: name the others")
@@ -107,6 +116,10 @@ class Binding:
                 raise TypeError(f"{self.path} has got an argument both by position and by name")
         if self._declared is not None:
             arguments |= {name: it for name, it in self._declared.defaults.items() if name not in arguments}
+        if streams is not None:
+            if (name := self._signature.upload) not in arguments:
+                raise TypeError(f"{self.path} needs the argument {name!r}")
+            streams.append(arguments.pop(name))
 
         try:
             # `into` may name `bytes` of the result, which must then be arrays.
@@ -183,10 +196,7 @@ class Binding:
         reply = yield from receive_response(
             (yield channel.call(self.path, message, prepared, served, packed)), prepared
         )
-        try:
-            return self._signature.result(reply.message, reply.arrays)
-        except Malformed as error:
-            raise bad_response(str(error)) from None
+        return self.result_of(reply)
 
     def _prepare(
         self, options: CallOptions, send: dict[str, Array] | None, into: dict[str, Array] | None
@@ -273,9 +283,27 @@ class Binding:
         message, arrays = self._encode(args, kwargs)
         return message, {**self._options, "send": arrays} if arrays else self._options
 
+    def encode_upload(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, CallOptions]:
+        """Returns the iterable that the client streams, and the options of a call that has the other arguments."""
+        streams: list[Any] = []
+        message, arrays = self._encode(args, kwargs, streams)
+        options: CallOptions = {**self._options, "send": {**arrays, ARGUMENTS: message}}
+        if self._into is not None:
+            options["into"] = self._into
+        return streams[0], options
+
+    def encode_request(self, item: Any) -> Encoded:
+        return cast(TypedSignature, self._signature).encode_request(item)
+
+    def result_of(self, reply: Reply[bytes]) -> Any:
+        try:
+            return self._signature.result(reply.message, reply.arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+
     def decode_item(self, item: _native.Unread) -> Any:
         try:
-            return self._signature.result(*_json.from_item(item))
+            return self._signature.decode_item(item)
         except Malformed as error:
             raise bad_response(str(error)) from None
 

@@ -1,17 +1,20 @@
 """The blocking channel."""
 
 import contextvars
+import copy
 import functools
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _arrays, _device, _layout, _native, _steps
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, claim_for, not_a_message, parent
 from ._errors import RpcError
+from ._file import File, for_writing
 from ._futures import Started
 from ._interceptors import Interception
+from ._items import Attached, Decoder, Encoded, encode_item, raw_message, with_attachment
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
 from ._received import Answered, Contents, Reply, Route, unpack_response
@@ -23,19 +26,23 @@ P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
+_encode_raw = functools.partial(encode_item, raw_message)
+
 
 class Stream(Answered, Iterator[T_co]):
     """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
 
     Closing or dropping it cancels the call. Its properties are those of the response that opened it.
     A closed stream has no more items, and a failed one raises at each read. In a forked child, it raises `Unavailable`.
+    A message with an attachment fails the stream with `FailedPrecondition`, unless `with_attachments` or `write_to`
+    reads it.
     """
 
     def __init__(
         self,
         messages: _native.Receiver,
         contents: Contents | None,
-        decode: Callable[[_native.Unread], T_co],
+        decode: Decoder[T_co],
         producer: Producer | None,
         route: Route | None = None,
         interception: Interception | None = None,
@@ -57,16 +64,46 @@ class Stream(Answered, Iterator[T_co]):
                 ready.wait()
                 message = self._messages.pop()
         except RpcError as error:
-            if self._interception is not None:
-                self._interception.end(error)
-            if self._producer is not None:
-                self._producer.raise_error()
+            self._end(error)
             raise
         if message is None:
-            if self._interception is not None:
-                self._interception.end()
+            self._end(None)
             raise StopIteration
-        return self._decode(message)
+
+        value = self._decode(message)
+        if message.has_attachment:
+            self._end(refusal := self._messages.refuse_attachment())
+            raise refusal
+        return value
+
+    def _end(self, error: RpcError | None) -> None:
+        if self._interception is not None:
+            self._interception.end(error)
+        if error is not None and self._producer is not None:
+            self._producer.raise_error()
+
+    def with_attachments(self) -> "Stream[tuple[T_co, memoryview]]":
+        """Returns a view of this stream that gives each message with its attachment, which is like `attachment`."""
+        view: Stream[Any] = copy.copy(self)
+        view._decode = functools.partial(with_attachment, self._decode)
+        return view
+
+    def write_to(self, file: File) -> int:
+        """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
+
+        The messages themselves are dropped. If this raises after it has begun, the call is cancelled, and each further
+        read raises. Closing the stream before its end makes this raise `Cancelled`.
+        """
+        target = for_writing(file)
+        try:
+            writing = self._messages.write_to(target)
+            with self._reading:
+                written: int = writing.wait()
+        except RpcError as error:
+            self._end(error)
+            raise
+        self._end(None)
+        return written
 
     def close(self) -> None:
         """Cancels the call unless it has ended. Any thread may do this."""
@@ -84,7 +121,7 @@ class Stream(Answered, Iterator[T_co]):
         self.close()
 
 
-def _produce(requests: Iterator[bytes], producer: Producer) -> None:
+def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
     """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
 
     def send_all() -> None:
@@ -116,7 +153,7 @@ def _snapshots(options: CallOptions) -> CallOptions:
     copied = options.copy()
     if (send := options.get("send")) is not None:
         copied["send"] = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(send).items()}
-    if (attachment := options.get("attachment")) is not None:
+    if (attachment := options.get("attachment")) is not None and not isinstance(attachment, File):
         copied["attachment"] = _arrays.snapshot(_arrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
     return copied
 
@@ -170,7 +207,25 @@ class Channel(Caller):
         call = self._hooked(method, message, options if options.get("lend") else _snapshots(options))
         return _steps.start(call), self._has_deadline(options)
 
-    def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
+    def upload(
+        self, method: str, messages: Iterable[bytes | Attached[bytes] | File], **options: Unpack[CallOptions]
+    ) -> Reply[bytes]:
+        """Streams serialized messages to a method that answers with one. Another thread iterates over them."""
+        with releasing_arrays:
+            return self._upload(method, map(_encode_raw, messages), options)
+
+    def open(
+        self,
+        method: str,
+        message: bytes | Iterable[bytes | Attached[bytes] | File] = b"",
+        **options: Unpack[StreamOptions],
+    ) -> Stream[bytes]:
+        """Calls a method that streams serialized messages. If the client streams too, `message` is an iterable."""
+        request = message if isinstance(message, bytes) else map(_encode_raw, message)
+        with releasing_arrays:
+            return self._open(method, request, _native.Unread.read, cast(CallOptions, options))
+
+    def _upload(self, method: str, requests: Iterator[Encoded], options: CallOptions) -> Reply[bytes]:
         producer = Producer()
         try:
             return _steps.run(self._hooked(method, producer.messages, options, lambda: _produce(requests, producer)))
@@ -181,7 +236,7 @@ class Channel(Caller):
             producer.messages.close()
 
     def _open(
-        self, method: str, request: bytes | Iterator[bytes], decode: Callable[[_native.Unread], T], options: CallOptions
+        self, method: str, request: bytes | Iterator[Encoded], decode: Decoder[T], options: CallOptions
     ) -> Stream[T]:
         native = self._native or self._reopen()
         if self._hooks is None:
@@ -194,8 +249,8 @@ class Channel(Caller):
         self,
         native: _native.Channel,
         method: str,
-        request: bytes | Iterator[bytes],
-        decode: Callable[[_native.Unread], T],
+        request: bytes | Iterator[Encoded],
+        decode: Decoder[T],
         options: CallOptions,
         interception: Interception | None,
     ) -> Stream[T]:
@@ -256,11 +311,17 @@ class Channel(Caller):
                     raise
 
         vars(remote)["_ucrpc_binding"] = binding
-        if not binding.is_stream:
+        if not (binding.is_stream or binding.uploads):
             vars(remote)["_ucrpc_start"] = functools.partial(_start, binding)
         return remote
 
     def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if binding.uploads:
+            items, options = binding.encode_upload(args, kwargs)
+            requests = map(functools.partial(encode_item, binding.encode_request), items)
+            if binding.is_stream:
+                return self._open(binding.path, requests, binding.decode_item, options)
+            return binding.result_of(self._upload(binding.path, requests, options))
         if binding.is_stream:
             message, options = binding.encode_opening(args, kwargs)
             return self._open(binding.path, message, binding.decode_item, options)

@@ -1,23 +1,19 @@
 """The call that a handler serves."""
 
-import asyncio
 import contextlib
 import contextvars
 import os
-import threading
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Self
 
 from . import _arrays, _device, _layout, _metadata, _native, _staging
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
+from ._file import File
 from ._options import STREAM_OPTIONS, Prepared, check_no_arrays, with_description
-from ._reactor import finish
 from ._received import Contents, Received, Reply
 from ._steps import Steps
-
-T_co = TypeVar("T_co", covariant=True)
 
 TRAILER_KEY = "ucrpc-trailer"
 # These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`.
@@ -36,6 +32,7 @@ class Context(Received):
         "_arguments",
         "_claim",
         "_entered",
+        "_file",
         "_has_written",
         "_held",
         "_is_in_pieces",
@@ -53,12 +50,13 @@ class Context(Received):
         *,
         metadata: _metadata.Metadata | None = None,
         send: Mapping[str, ArrayLike] | None = None,
-        attachment: ArrayLike | None = None,
+        attachment: ArrayLike | File | None = None,
         timeout: float | None = None,
         identity: str | None = None,
     ):
         call = Prepared({"metadata": metadata, "send": send, "attachment": attachment}, STREAM_OPTIONS)
-        self._begin(_native.Request(call.metadata, call.send, timeout, identity))
+        pieces = call.send if call.source_file is None else [_read(call.source_file)]
+        self._begin(_native.Request(call.metadata, pieces, timeout, identity))
 
     def __enter__(self) -> Self:
         self._entered = current.set(self)
@@ -72,6 +70,7 @@ class Context(Received):
         self._contents = None
         self._response: tuple[dict[str, str | bytes], dict[str, Array]] | None = None
         self._is_plain = False
+        self._file: _native.OpenFile | None = None
         # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
         self._arguments: dict[str, Array] | None = None
         self._result: dict[str, Array] | None = None
@@ -125,13 +124,13 @@ class Context(Received):
         self,
         arrays: Mapping[str, ArrayLike] | None = None,
         *,
-        attachment: ArrayLike | None = None,
+        attachment: ArrayLike | File | None = None,
         metadata: Mapping[str, str | bytes] | None = None,
     ) -> None:
         """Adds metadata, and either arrays or an attachment, to the response. Nothing is sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
-        A tensor on a GPU is cloned there, on the current stream.
+        A tensor on a GPU is cloned there, on the current stream. A `File` is opened now, and read after the handler.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """
@@ -143,7 +142,11 @@ class Context(Received):
             self._response[0].update(metadata)
         if attachment is not None or self._is_plain:
             check_no_arrays(arrays or (self._response[1] and not self._is_plain))
-        if attachment is not None:
+        if isinstance(attachment, File):
+            self._file = attachment._for_reading()
+            self._response[1].clear()
+        elif attachment is not None:
+            self._file = None
             arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
             for name, array in _arrays.to_arrays(arrays).items():
@@ -154,12 +157,16 @@ class Context(Received):
     def sent(self) -> Reply[None]:
         """The `metadata`, and the `arrays` or the `attachment`, that `send` has added to the response so far."""
         metadata, arrays = self._response or ({}, {})
+        if self._file is not None:
+            arrays = _layout.views(None, _read(self._file))
         return Reply(None, Contents(_metadata.decode(_metadata.encode(metadata)), dict(arrays)))
 
-    def _parts(self) -> tuple[_metadata.Entries, list[Array | bytes]] | None:
+    def _parts(self) -> tuple[_metadata.Entries, list[Array | bytes], _native.OpenFile | None] | None:
         if self._response is None:
             return None
-        return with_description(*self._response, self._is_plain and len(self._response[1]) == 1)
+        if self._file is not None:
+            check_no_arrays(self._response[1])
+        return *with_description(*self._response, self._is_plain and len(self._response[1]) == 1), self._file
 
     def _copy_result(self) -> None:
         if result := self._result:
@@ -287,49 +294,13 @@ def check_alive(request: _native.Request, when: str = "before the handler could 
     raise Cancelled(f"the caller has given up {when}")
 
 
+def _read(file: _native.OpenFile) -> Any:
+    """Blocks until the range has been read. Only tests of handlers need that."""
+    return file.read().wait() or b""
+
+
 def _may_lend(array: Array) -> bool:
     return _arrays.is_packed(array) and not _arrays.needs_no_snapshot(array)
-
-
-class Requests(Iterator[T_co], AsyncIterator[T_co]):
-    """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.
-
-    If the stream breaks off, that raises an `RpcError`. A cancelled read leaves its message in the stream.
-    """
-
-    def __init__(self, messages: _native.Receiver, decode: Callable[[bytes], Any]):
-        self._messages = messages
-        self._decode: Callable[[bytes], T_co] = decode
-        # The native stream wakes only its last reader.
-        self._reading = threading.Lock()
-        self._reading_on_loop = asyncio.Lock()
-
-    def __next__(self) -> T_co:
-        if _runs_on_loop():
-            raise RuntimeError("this would block the loop that receives the messages: use `async for`")
-        ready = self._messages.ready()
-        with self._reading:
-            ready.wait()
-            message = self._messages.pop()
-        if message is None:
-            raise StopIteration
-        return self._decode(message.read())
-
-    async def __anext__(self) -> T_co:
-        async with self._reading_on_loop:
-            await finish(self._messages.ready())
-            message = self._messages.pop()
-        if message is None:
-            raise StopAsyncIteration
-        return self._decode(message.read())
-
-
-def _runs_on_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
 
 
 current: contextvars.ContextVar[Context | None] = contextvars.ContextVar("ucrpc.context", default=None)

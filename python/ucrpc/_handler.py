@@ -9,13 +9,16 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias, TypeVar
 
 from . import _arrays, _device, _metadata, _native, _staging
-from ._context import Context, Requests, ServedContext, current
+from ._context import Context, ServedContext, current
 from ._damage import Damage
 from ._destination import Destination
 from ._errors import INTERNAL, Cancelled, RpcError, bad_response
+from ._file import not_found
+from ._items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
 from ._layout import Malformed
 from ._logging import log
 from ._pieces import SUFFIX
+from ._requests import Requests
 from ._runners import Runner
 from ._served_pieces import Offer, Pieces
 
@@ -36,7 +39,8 @@ class Handler:
     is_async: bool
     decode: Callable[[bytes], Any] | None = None
     encode: Callable[[Any, Context], Any] | None = None
-    client_streaming: bool = False
+    decode_item: Decoder[Any] | None = None
+    """Set if the client streams."""
     server_streaming: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
@@ -49,13 +53,19 @@ class Handler:
     """Nothing is awaited before the response, so small calls are spared a second coroutine."""
 
     def __post_init__(self) -> None:
-        has_steps = self.interceptors or self.destination or self.pieces or self.decode or self.server_streaming
+        has_steps = self.interceptors or self.destination or self.pieces or self.decode or self.has_stream
         object.__setattr__(self, "_is_direct", not (has_steps or self.is_async))
+
+    @property
+    def has_stream(self) -> bool:
+        return self.decode_item is not None or self.server_streaming
 
     def declaration(self) -> tuple[str, bool, bool]:
         """The method's name on the wire, and whether the client and the server stream there."""
         name = self.path.rpartition("/")[2]
-        return (name + SUFFIX, True, True) if self.pieces else (name, self.client_streaming, self.server_streaming)
+        if self.pieces:
+            return name + SUFFIX, True, True
+        return name, self.decode_item is not None, self.server_streaming
 
     async def serve(self, request: _native.Request, runner: Runner) -> None:
         """Answers a request. It needs a `contextvars.Context` that ends with the call."""
@@ -124,9 +134,10 @@ class Handler:
                 message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
             elif self.destination is not None:
                 await self.destination.receive_whole(cx, runner)
+            elif self.decode_item is not None and (messages := cx._request.take_messages()):
+                message = Requests(messages, self.decode_item)
             elif self.decode is not None:
-                messages = cx._request.take_messages() if self.client_streaming else None
-                message = self.decode(message) if messages is None else Requests(messages, self.decode)
+                message = self.decode(message)
 
             if self.damage is not None and self.destination is None:
                 self.damage.check()
@@ -151,6 +162,9 @@ class Handler:
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
         iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
+        encode = self.encode
+        assert encode is not None
+
         await self._to_host(cx, runner)
         sender = cx._open()
         try:
@@ -158,14 +172,20 @@ class Handler:
                 if self.damage is not None and self.destination is None:
                     self.damage.check()
                 try:
-                    message = item if self.encode is None else self.encode(item, cx)
+                    message: Encoded
+                    if isinstance(item, WITH_ATTACHMENTS):
+                        message = encode_item(lambda it: encode(it, cx), item)
+                    else:
+                        message = encode(item, cx)
                 except Exception as error:
                     raise self._unsendable(error) from None
                 if _device.in_use and type(message) is list and _device.among(message):
                     message = await self._item_to_host(message, cx, runner)
 
-                is_quick = type(message) is bytes and not self.is_async
-                sending = sender.send_at_once(message) if is_quick else self._prepare(sender.send, message)
+                if type(message) is bytes and not self.is_async:
+                    sending = sender.send_at_once(message)
+                else:
+                    sending = self._prepare(sender.send, message)
                 # That has made a copy, and the generator may want to resize or close this memory.
                 del message
                 if sending is not None and not await runner.wait(sending):
@@ -197,6 +217,8 @@ class Handler:
         """What the caller learns if the handler has succeeded, and encoding its result has raised `error`."""
         if isinstance(error, RpcError):
             return error
+        if isinstance(error, FileNotFoundError):
+            return self._missing(error)
         if isinstance(error, Malformed):
             return bad_response(f"the result cannot be sent: {error}")
         # The text may come from the program's serializers, and so may have secrets.
@@ -204,10 +226,17 @@ class Handler:
         name = type(error).__name__
         return bad_response(f"the result cannot be sent: the server's log has the {name} of its encoding")
 
+    def _missing(self, error: FileNotFoundError) -> RpcError:
+        # Any caller can ask for a file that does not exist, so this must not fill the log by default.
+        log.info("the handler of %s has not found a file", self.path, exc_info=error)
+        return not_found()
+
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
         """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""
         if isinstance(error, asyncio.CancelledError):
             error = Cancelled("the handler was cancelled")
+        if isinstance(error, FileNotFoundError):
+            error = self._missing(error)
         if isinstance(error, RpcError) and isinstance(error.code, int) and error.code.bit_length() < 32:
             try:
                 text = error.message[:_MAX_ERROR_TEXT].encode(errors="replace").decode()
@@ -216,8 +245,3 @@ class Handler:
                 error = mistake
         log.error("the handler of %s has raised", self.path, exc_info=error)
         return INTERNAL, f"the handler has raised {type(error).__name__}: the server's log has the traceback", []
-
-
-async def as_async(items: Any) -> Any:
-    for item in items:
-        yield item

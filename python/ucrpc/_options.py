@@ -7,9 +7,10 @@ from typing import Any, Literal, TypeAlias, TypedDict
 
 import numpy as np
 
-from . import _arrays, _device, _layout, _metadata
+from . import _arrays, _device, _layout, _metadata, _native
 from ._arrays import ArrayLike
 from ._dtypes import Array
+from ._file import File
 from ._interceptors import ClientInterceptor
 from ._native import Tls
 from ._targets import to_buffer, to_targets
@@ -117,8 +118,8 @@ class StreamOptions(TypedDict, total=False):
       Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
       message may take 8 MiB.
 
-    `attachment`: What the handler gets as `Context.attachment`: the bytes of one buffer, without a name or a dtype. Do
-      not change them until the call has returned or raised. A call has either this or `send`.
+    `attachment`: What the handler gets as `Context.attachment`: the bytes of one buffer or `File`, without a name or a
+      dtype. Do not change them until the call has returned or raised. A call has either this or `send`.
 
     `compression`: Compresses the request's message with "gzip", "lz4", "snappy" or "zlib". Arrays, attachments and the
       messages of a stream are not compressed.
@@ -135,7 +136,7 @@ class StreamOptions(TypedDict, total=False):
     timeout: float | None
     metadata: _metadata.Metadata | None
     send: Mapping[str, ArrayLike] | None
-    attachment: ArrayLike | None
+    attachment: ArrayLike | File | None
     compression: Literal["gzip", "lz4", "snappy", "zlib"] | None
     checksum: bool | Literal["message"]
     key: str | bytes | None
@@ -151,13 +152,14 @@ class CallOptions(StreamOptions, total=False):
       before it is sent. `Service.method` says which calls share the memory of a handler instead. A server that stores
       arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose
       dtype and shape nothing can check. In place of a dictionary, a contiguous buffer receives the bytes of the
-      response's attachment. It may be longer than those, and `Reply.attachment` is then the part that was filled.
+      response's attachment. It may be longer than those, and `Reply.attachment` is then the part that was filled. A
+      `File` receives them too, and `Reply.written` is then their number.
 
     `lend`: `ucrpc.future` reads the arguments' arrays during the call instead of copying them first. Do not change them
       until the future is done. Calls that wait never make that copy.
     """
 
-    into: Mapping[str, ArrayLike] | ArrayLike | None
+    into: Mapping[str, ArrayLike] | ArrayLike | File | None
     lend: bool
 
 
@@ -232,6 +234,8 @@ class Prepared:
         "protection",
         "repeatable",
         "send",
+        "source_file",
+        "target_file",
         "targets",
         "timeout",
     )
@@ -245,11 +249,16 @@ class Prepared:
         self.protection = _protection(options) if "compression" in options or "checksum" in options else None
 
         self.is_lent = False
+        self.source_file: _native.OpenFile | None = None
+        self.target_file: _native.OpenFile | None = None
         arrays = {}
         send = options.get("send")
         if (attachment := options.get("attachment")) is not None:
             check_no_arrays(send)
-            send = {_layout.PLAIN: attachment}
+            if isinstance(attachment, File):
+                self.source_file = attachment._for_reading()
+            else:
+                send = {_layout.PLAIN: attachment}
         if send is not None:
             arrays = _arrays.to_arrays(send)
             if is_deferred:
@@ -269,6 +278,8 @@ class Prepared:
             return
         if type(into) is dict or isinstance(into, Mapping):
             self.receive_into(to_targets(into))
+        elif isinstance(into, File):
+            self.target_file = into._for_writing()
         else:
             self.has_buffer = True
             self.receive_into(to_buffer(into))

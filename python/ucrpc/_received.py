@@ -15,7 +15,7 @@ from ._whereabouts import Whereabouts
 
 T_co = TypeVar("T_co", covariant=True)
 
-# Metadata, the attachment, and how many of its bytes are in the caller's arrays instead.
+# Metadata, the attachment, and how many of its bytes are in the caller's arrays or file instead.
 Parts: TypeAlias = tuple[_metadata.Entries, _native.Buffer | None, int]
 # The transport that has carried a response, and the number of attempts.
 Route: TypeAlias = tuple[str, int]
@@ -39,7 +39,7 @@ class _NoArrays(dict[str, Array]):
 class Contents:
     """The metadata and the arrays of one message. `sources` are views of the attachment, or `placed` by the caller."""
 
-    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "tied_uploads", "uploads")
+    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "tied_uploads", "uploads", "written")
 
     def __init__(self, metadata: dict[str, Any], sources: dict[str, Array], placed: Container[str] = ()):
         self.metadata = metadata
@@ -52,6 +52,8 @@ class Contents:
         """Uploads whose targets share memory, each with the text of its error."""
         self.elsewhere: dict[str, Whereabouts] | None = None
         """Arrays of the caller that must not be kept. `sources` and `arrays` have placeholders for them."""
+        self.written = 0
+        """The bytes of the attachment that are in the caller's file instead."""
 
     @classmethod
     def with_targets(cls, metadata: dict[str, Any], others: dict[str, Array], targets: dict[str, Array]) -> "Contents":
@@ -81,7 +83,7 @@ class Contents:
         return (
             Contents,
             (self.metadata, self.complete(self.sources)),
-            (None, {"arrays": self.arrays and self.complete(self.arrays)}),
+            (None, {"arrays": self.arrays and self.complete(self.arrays), "written": self.written}),
         )
 
 
@@ -184,6 +186,11 @@ class Reply(Answered, Generic[T_co]):
         self._contents = contents
         self._route = route
 
+    @property
+    def written(self) -> int:
+        """How many bytes the call has written to the `File` of its `into`. `attachment` is empty after such a call."""
+        return self._get().written
+
     def __repr__(self) -> str:
         return f"Reply({self.message!r}, arrays={list(self._get().sources)}, metadata={self.metadata})"
 
@@ -196,6 +203,11 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
     entries, buffer, landed = parts or ([], None, 0)
     metadata = _metadata.decode(entries)
     description = metadata.pop(_layout.KEY, None)
+    if prepared and prepared.target_file is not None:
+        contents = Contents(metadata, {})
+        contents.written = landed
+        return contents
+
     attachment: Any = b"" if buffer is None else buffer
     if prepared and into and prepared.has_buffer:
         return Contents.with_targets(metadata, {}, {_layout.PLAIN: _fill(into[_layout.PLAIN], attachment, landed)})

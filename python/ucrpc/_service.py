@@ -4,24 +4,27 @@ import abc
 import dataclasses
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
+from typing import Any, Generic, ParamSpec, Self, TypeAlias, TypeVar, overload
 
-from . import _json
-from ._arguments import Signature, TypedSignature
+from . import _json, _native, _stream_hints
+from ._arguments import ARGUMENTS, Signature, TypedSignature
 from ._context import Context
 from ._damage import Damage
 from ._decorators import is_async
 from ._destination import Chooser, Destination, Into
 from ._errors import bad_request
 from ._handler import Handler
+from ._items import Encoded, raw_message
 from ._layout import Malformed
+from ._requests import Requests
 from ._served_pieces import Offer
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 R = TypeVar("R")
-RawHandler = TypeVar("RawHandler", bound=Callable[[bytes, Context], bytes | Awaitable[bytes]])
+_RawResult: TypeAlias = bytes | Iterable[Any] | AsyncIterable[Any]
+RawHandler = TypeVar("RawHandler", bound=Callable[[Any, Context], _RawResult | Awaitable[_RawResult]])
 
 
 class Servable(abc.ABC):
@@ -45,6 +48,18 @@ class Method(Generic[P, R_co]):
         return self._function(*args, **kwargs)
 
     def _handler(self, into: Into | None, damage: Damage) -> Handler:
+        if isinstance(signature := self._signature, TypedSignature) and signature.upload is not None:
+            if into is not None:
+                raise TypeError(f"{self._path} takes a stream, so it cannot have into")
+            return Handler(
+                self._path,
+                self._serve_upload,
+                is_async(self._function),
+                encode=self._encode_item if signature.is_stream else self._encode,
+                decode_item=signature.decode_request,
+                server_streaming=signature.is_stream,
+            )
+
         destination = None if into is None else Destination(self._path, into, self._function, self._signature, damage)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
@@ -62,13 +77,23 @@ class Method(Generic[P, R_co]):
         function: Callable[..., Any] = self._function
         return function(**arguments)
 
+    def _serve_upload(self, requests: Requests[Any], cx: Context) -> Any:
+        try:
+            arrays = cx._read_arrays()
+            message = arrays.pop(ARGUMENTS).tobytes() if ARGUMENTS in arrays else b"{}"
+            arguments = self._signature.arguments(message, arrays)
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+        cx._reads_packed = message.startswith(_json.READS_PACKED)
+        function: Callable[..., Any] = self._function
+        return function(**arguments, **{str(self._signature.upload): requests})
+
     def _encode(self, result: Any, cx: Context) -> bytes:
         message, cx._result = self._signature.encode_result(result, cx._reads_packed)
         return message
 
-    def _encode_item(self, item: Any, cx: Context) -> Any:
-        message, arrays = self._signature.encode_result(item, cx._reads_packed)
-        return _json.to_item(message, arrays) if arrays else message
+    def _encode_item(self, item: Any, cx: Context) -> Encoded:
+        return self._signature.encode_item(item, cx._reads_packed)
 
 
 def public_methods(kind: type) -> list[str]:
@@ -176,6 +201,9 @@ class Service(Servable):
         It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
         `NDArray[np.float32]` fail the call. An annotation that cannot travel raises `TypeError` here.
 
+        In a typed service, one parameter may be a stream, such as `Iterator[X]` or `Requests[X]`. The caller passes any
+        iterable, and the function gets `Requests`. The items of both kinds of stream may be `File` or `Attached[X]`.
+
         A decorator with `functools.wraps` keeps the function async or streaming if its source shows that the wrapper
         returns the function's result unchanged. Any other wrapper must itself be `async def` or a generator for that.
 
@@ -227,8 +255,21 @@ class Service(Servable):
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
-        """Adds a function that gets the bytes of a request and a `Context`, and returns the bytes of the response."""
-        self._add(Handler(f"{self._name}/{function.__name__}", function, is_async(function)))
+        """Adds a function that gets the bytes of a request and a `Context`, and returns the bytes of the response.
+
+        A generator streams its responses, which `Channel.open` reads. If the first parameter is annotated as a stream,
+        such as `Requests[bytes]`, the function gets the messages of `Channel.upload` or `Channel.open`.
+        """
+        client_streams, server_streams = _stream_hints.sides_of_raw(function)
+        handler = Handler(
+            f"{self._name}/{function.__name__}",
+            function,
+            is_async(function),
+            encode=(lambda message, _: raw_message(message)) if server_streams else None,
+            decode_item=_native.Unread.read if client_streams else None,
+            server_streaming=server_streams,
+        )
+        self._add(handler)
         return function
 
     def _add(self, handler: Handler) -> None:

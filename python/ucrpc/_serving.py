@@ -150,8 +150,7 @@ class Plan:
         self._spawning = new_lock()
         self._threads: list[Thread] = []
         self._plain: list[Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]] = [
-            functools.partial(self._start_thread, it) if it.client_streaming or it.server_streaming else it.serve
-            for it in self.handlers
+            functools.partial(self._start_thread, it) if it.has_stream else it.serve for it in self.handlers
         ]
         self.spare_loop = SpareLoop()
         self.loop: Callable[[], asyncio.AbstractEventLoop] = self.spare_loop.get

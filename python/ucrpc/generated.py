@@ -3,8 +3,8 @@
 import dataclasses
 import functools
 import sys
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterable, Sequence
-from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
+from collections.abc import AsyncIterable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, ClassVar, Generic, Self, TypeAlias, TypeVar, Unpack, cast
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, symbol_database
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
@@ -16,18 +16,23 @@ from ._channel import Channel, Stream
 from ._context import Context
 from ._decorators import is_async, signature_of
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
+from ._file import File
 from ._futures import Started
-from ._handler import Handler, as_async
+from ._handler import Handler
+from ._items import Attached, Encoded, encode_item, encode_items
 from ._native import Unread
 from ._options import CallOptions, ChannelOptions, StreamOptions
 from ._received import Reply
 from ._service import Servable
 from ._tracebacks import releasing_arrays
 
-__all__ = ["AsyncClient", "Base", "Client", "Rpc", "add_file", "enum", "message"]
+__all__ = ["AsyncClient", "Base", "Client", "Item", "Rpc", "add_file", "enum", "message"]
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
+
+Item: TypeAlias = Q | Attached[Q] | File
+"""What a program may put into a stream of these messages."""
 
 
 def add_file(serialized: bytes) -> None:
@@ -124,9 +129,8 @@ class Rpc(Generic[Q, R]):
     def _encode(self, request: Q) -> bytes:
         return _serialize(request, self.request)
 
-    async def _encode_all(self, requests: Iterable[Q] | AsyncIterable[Q]) -> AsyncIterator[bytes]:
-        async for request in requests if isinstance(requests, AsyncIterable) else as_async(requests):
-            yield _serialize(request, self.request)
+    def _encode_item(self, item: Item[Q]) -> Encoded:
+        return item.SerializeToString() if isinstance(item, self.request) else encode_item(self._encode, item)
 
     def _decode(self, data: bytes) -> R:
         return _parse(data, self.response, bad_response)
@@ -150,7 +154,7 @@ class Rpc(Generic[Q, R]):
             is_async(function),
             lambda data: _parse(data, self.request, bad_request),
             lambda response, _: _serialize(response, self.response),
-            self.client_streaming,
+            (lambda item: _parse(item.read(), self.request, bad_request)) if self.client_streaming else None,
             self.server_streaming,
         )
 
@@ -226,17 +230,19 @@ class Client:
             return None
         return functools.partial(function, _Starting(self.channel))
 
-    def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: CallOptions) -> Reply[R]:
+    def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]], options: CallOptions) -> Reply[R]:
         with releasing_arrays:
-            return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
+            return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode_item, requests), rpc._options(options)))
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> Stream[R]:
         with releasing_arrays:
             return self.channel._open(rpc.path, rpc._encode(request), rpc._decode_item, rpc._options(options))
 
-    def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: StreamOptions) -> Stream[R]:
+    def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]], options: StreamOptions) -> Stream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode_item, rpc._options(options))
+            return self.channel._open(
+                rpc.path, map(rpc._encode_item, requests), rpc._decode_item, rpc._options(options)
+            )
 
     def close(self) -> None:
         """Closes the channel, unless it was passed in."""
@@ -266,19 +272,25 @@ class AsyncClient:
     async def _call(self, rpc: Rpc[Q, R], request: Q, options: CallOptions) -> Reply[R]:
         return rpc._reply(await self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
 
-    async def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: CallOptions) -> Reply[R]:
+    async def _upload(
+        self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]] | AsyncIterable[Item[Q]], options: CallOptions
+    ) -> Reply[R]:
         with releasing_arrays:
-            return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
+            return rpc._reply(
+                await self.channel._upload(rpc.path, encode_items(rpc._encode, requests), rpc._options(options))
+            )
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> AsyncStream[R]:
         with releasing_arrays:
             return self.channel._open(rpc.path, rpc._encode(request), rpc._decode_item, rpc._options(options))
 
     def _exchange(
-        self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: StreamOptions
+        self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]] | AsyncIterable[Item[Q]], options: StreamOptions
     ) -> AsyncStream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode_item, rpc._options(options))
+            return self.channel._open(
+                rpc.path, encode_items(rpc._encode, requests), rpc._decode_item, rpc._options(options)
+            )
 
     async def close(self) -> None:
         """Closes the channel, unless it was passed in."""

@@ -5,8 +5,11 @@ use std::{ffi::c_int, ptr::NonNull};
 use pyo3::{exceptions::PyMemoryError, ffi, prelude::*};
 use ucrpc::{Bytes, MemoryRegion, RegionBuf, SharedBuf};
 
-use super::export::Export;
+use super::export::{Copies, Export, copying};
 use crate::errors::{invalid, setup_failed};
+
+/// Arrow's columns need 8 bytes, and its decimals 16.
+const ALIGNMENT: usize = 16;
 
 /// Bytes with the buffer protocol. They are writable if they belong to a region, and otherwise never change.
 #[pyclass(frozen, module = "ucrpc._native")]
@@ -50,6 +53,14 @@ impl Buffer {
         matches!(self.owner, Owner::Immutable(_))
     }
 
+    /// Returns immutable memory with the same bytes at a multiple of 16. That costs a copy unless this buffer is such memory.
+    fn aligned(this: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        if this.get().is_immutable() && this.get().memory.addr().get().is_multiple_of(ALIGNMENT) {
+            return Ok(this);
+        }
+        Bound::new(this.py(), copy_of(this.py(), vec![this.clone().into_any()])?)
+    }
+
     fn __len__(&self) -> usize {
         self.memory.len()
     }
@@ -73,6 +84,13 @@ impl Buffer {
         };
         if result == 0 { Ok(()) } else { Err(PyErr::fetch(this.py())) }
     }
+}
+
+/// Joins buffers in immutable memory, which the transport's pool provides if they are large.
+#[pyfunction]
+pub(crate) fn copy_of(py: Python<'_>, pieces: Vec<Bound<'_, PyAny>>) -> PyResult<Buffer> {
+    let mut copies = Copies::new(&pieces, usize::MAX)?;
+    Ok(Buffer::immutable(copying(py, copies.bytes_left(), || copies.next().unwrap_or_default())))
 }
 
 /// Copies each piece to its offset in `size` bytes of sealed shared memory.

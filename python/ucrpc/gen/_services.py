@@ -69,7 +69,7 @@ def _handler(method: _Method) -> list[str]:
         request = f"requests: _ucrpc.Requests[{method.request}]"
     result = method.response
     if method.declared.server_streaming:
-        result = f"_abc.Iterable[{result}] | _abc.AsyncIterable[{result}]"
+        result = f"_abc.Iterable[_g.Item[{result}]] | _abc.AsyncIterable[_g.Item[{result}]]"
     return [
         f"def {method.name}(self, {request}, cx: _ucrpc.Context, /) -> {result} | _abc.Awaitable[{result}]:",
         *indented([*method.docstring, f'raise self._not_implemented("{method.name}")']),
@@ -81,7 +81,8 @@ def _caller(method: _Method, *, is_async: bool) -> list[str]:
     argument = "requests" if declared.client_streaming else "request"
     accepted = method.request
     if declared.client_streaming:
-        accepted = f"_abc.Iterable[{accepted}]" + (f" | _abc.AsyncIterable[{accepted}]" if is_async else "")
+        item = f"_g.Item[{accepted}]"
+        accepted = f"_abc.Iterable[{item}]" + (f" | _abc.AsyncIterable[{item}]" if is_async else "")
     options = "StreamOptions" if declared.server_streaming else "CallOptions"
     result = "Reply" if not declared.server_streaming else "AsyncStream" if is_async else "Stream"
     awaits = is_async and not declared.server_streaming
