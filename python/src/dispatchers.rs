@@ -1,4 +1,4 @@
-//! Dispatchers with room for the messages that `max_message` allows. The default ones refuse those above their quota.
+//! Dispatchers beside the default ones: those of hosts, and those with room for messages above the default quota.
 
 use std::{
     process,
@@ -28,24 +28,34 @@ pub(crate) enum Role {
     Server,
 }
 
-/// `None` if the default has room.
-pub(crate) fn config_for(max_message: usize) -> Option<DispatcherConfig> {
-    let is_first = *FIRST_PROCESS.get_or_init(process::id) == process::id();
-    let pool = PoolConfig::default();
-    if max_message as u64 <= pool.receive_quota {
-        return None;
-    }
-    Some(DispatcherConfig::default().pool(pool.receive_quota(LARGE_QUOTA)).ucx(is_first))
+/// Returns false in a child of the process that has made the first channel or server.
+fn may_use_ucx() -> bool {
+    *FIRST_PROCESS.get_or_init(process::id) == process::id()
+}
+
+fn is_large(max_message: usize) -> bool {
+    max_message as u64 > PoolConfig::default().receive_quota
+}
+
+/// The configuration for a dispatcher that is none of the default ones.
+pub(crate) fn own_config(max_message: usize) -> PyResult<DispatcherConfig> {
+    // A forked child's default dispatchers avoid UCX only if its parent has started some.
+    Place::process().map_err(setup_failed)?;
+
+    let config = DispatcherConfig::default().ucx(may_use_ucx());
+    Ok(if is_large(max_message) { config.pool(PoolConfig::default().receive_quota(LARGE_QUOTA)) } else { config })
 }
 
 /// The dispatchers that this process shares for such messages. `None` if the default ones have room.
 pub(crate) fn shared_for(max_message: usize, role: Role) -> PyResult<Option<Dispatchers>> {
-    let Some(mut config) = config_for(max_message) else { return Ok(None) };
+    if !is_large(max_message) {
+        // The default dispatchers are about to start, so this process counts as the first.
+        may_use_ucx();
+        return Ok(None);
+    }
     let shared = &mut lock(LARGE.get())[role as usize];
     if shared.is_none() {
-        // A forked child's default dispatchers avoid UCX only if its parent has started some.
-        Place::process().map_err(setup_failed)?;
-
+        let mut config = own_config(max_message)?;
         config.lends = role == Role::Channel;
         let config = config.name("ucrpc-large").wait(wait_policy()?);
         *shared = Some(Dispatchers::spawn(0, &config, Placement::RoundRobin).map_err(setup_failed)?);

@@ -123,7 +123,7 @@ impl Host {
             WaitPolicy::Busy => TIME_SLICE,
             _ => Duration::ZERO,
         };
-        let config = dispatchers::config_for(max_message).unwrap_or_default();
+        let config = dispatchers::own_config(max_message)?;
         let dispatcher = LocalDispatcher::new(config).map_err(setup_failed)?.stay_in_parent();
         dispatcher.handle().set_wait_policy(policy);
         let local = Local { dispatcher, spin, backoff: Cell::default() };

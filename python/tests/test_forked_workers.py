@@ -30,6 +30,16 @@ PRELUDE = """
         return client.echo(Note()).transport
 """
 
+# A client that no process with ucrpc has forked.
+FRESH_CLIENT = """
+    import sys, ucrpc
+    from probe_rpc import Note, ProbeClient
+    try:
+        print(ProbeClient(sys.argv[1], timeout=60).echo(Note()).transport)
+    except ucrpc.RpcError as error:
+        print(error)
+"""
+
 
 def output_of(source: str, address: str) -> list[str]:
     return run_script(textwrap.dedent(PRELUDE) + textwrap.dedent(source), address).stdout.splitlines()
@@ -88,6 +98,30 @@ def test_ucx_works_in_children_until_the_parent_has_called() -> None:
         before, after = output_of(source, server.address)
     assert before == "ucx"
     assert "forked" in after and "spawn" in after
+
+
+@pytest.mark.skipif("UCRPC_PORTABLE" in os.environ, reason="it needs UCX")
+@pytest.mark.parametrize("parent", ["workers=0", "workers=1"])
+def test_no_child_uses_ucx_after_its_parent_has_served(parent: str) -> None:
+    source = f"""
+        import servers, support
+        def call(address):
+            try:
+                return transport_of(ProbeClient(address, timeout=60))
+            except ucrpc.RpcError as error:
+                return error
+        def serve(workers):
+            with ucrpc.Server(address, servers.Plain(), workers=workers) as server:
+                return support.run_script({FRESH_CLIENT!r}, server.address).stdout.strip()
+        with ucrpc.Server(address, servers.Plain(), {parent}) as server:
+            print(support.run_script({FRESH_CLIENT!r}, server.address).stdout.strip(), flush=True)
+            in_child(lambda: call(server.address))
+            in_child(lambda: serve(0))
+            in_child(lambda: serve(1))
+    """
+    of_parent, *of_children = output_of(source, listen_address("ucx"))
+    assert of_parent == "ucx"
+    assert ["forked" in it for it in of_children] == [True] * 3, of_children
 
 
 @pytest.mark.linux
