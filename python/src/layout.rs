@@ -24,6 +24,9 @@ use crate::{
 /// The metadata that has the description.
 pub(crate) const KEY: &str = "ucrpc-arrays";
 
+/// The dtype of Arrow's data, as it stands in a description.
+const ARROW: &str = "\"arrow\"";
+
 /// Up to so many bytes, a copy is cheaper than a loan. Their description also fits into metadata.
 const SMALL: usize = (32 << 10) - KEY.len();
 
@@ -129,7 +132,8 @@ pub(crate) fn new_arrays<'py>(
     Ok(arrays)
 }
 
-/// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description.
+/// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description, and has none
+/// of Arrow's data, which is never copied.
 #[pyfunction]
 pub(crate) fn unpack<'py>(
     metadata: &Bound<'py, PyList>,
@@ -140,7 +144,7 @@ pub(crate) fn unpack<'py>(
     };
     let (key, text): (Bound<'py, PyBytes>, Bound<'py, PyBytes>) = entry.extract()?;
     let Ok(text) = str::from_utf8(text.as_bytes()) else { return Ok(None) };
-    if key.as_bytes() != KEY.as_bytes() || !text.starts_with('[') || text.len() > SMALL {
+    if key.as_bytes() != KEY.as_bytes() || !text.starts_with('[') || text.len() > SMALL || text.contains(ARROW) {
         return Ok(None);
     }
 

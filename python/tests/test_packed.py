@@ -64,7 +64,7 @@ def test_a_packed_value_equals_the_plain_one(value: Any) -> None:
         assert repr(_json.decode(message, arrays)) == repr(value)
         assert repr(_json.resolve(_json.parse(message), arrays, math.inf)) == repr(value)
 
-        item = _json.to_item(message, arrays)
+        item: Any = _json.to_item(message, arrays)
         unread = _native.Unread(item if isinstance(item, bytes) else b"".join(map(bytes, item)))
         assert repr(_json.decode(*_json.from_item(unread))) == repr(value)
 

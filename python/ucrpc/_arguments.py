@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from . import _json, _native, _stream_hints, _unset, _values
+from . import _arrow, _json, _native, _stream_hints, _unset, _values
 from ._audit import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in, has_changed_keys
 from ._decorators import is_generator, signature_of
 from ._dtypes import Array
@@ -292,6 +292,8 @@ class _Slot:
         self.has_models = self.converter.has_models
         self.watches_sending = self.watches_receiving = True
         self._audit: Audit | None = None
+        # An item of this class travels as the attachment of an empty message.
+        self._arrow = hint if _arrow.is_arrow(hint) else None
 
     @property
     def audit(self) -> Audit:
@@ -321,12 +323,14 @@ class _Slot:
         return value
 
     def encode_item(self, item: Any, packs: bool) -> Encoded:
+        if type(item) is self._arrow:
+            return b"", _arrow.write(item)
         message, arrays = self.encode(item, packs)
         return _json.to_item(message, arrays) if arrays else message
 
     def decode_item(self, item: _native.Unread, max_repeated: float) -> Any:
         if not item and item.has_attachment:
-            return None
+            return None if self._arrow is None else _arrow.read(self._arrow, item.take_attachment())
         return self.decode(*_json.from_item(item), max_repeated)
 
 

@@ -30,12 +30,18 @@ EXTENDED = {
     "float8_e8m0fnu": (14, 8),
 }
 
+ARROW_NAME = "arrow"
+ARROW: Dtype = np.dtype([(ARROW_NAME, np.uint8)])
+"""The bytes of a stream in Arrow's IPC format. No other dtype that travels has fields, so `dtype.names` tells it."""
+
 
 @functools.cache
 def by_name(name: str) -> Dtype:
     """The little-endian dtype with this name. Raises `KeyError` if it cannot travel."""
     if name in STANDARD:
         return np.dtype(name).newbyteorder("<") if not np.little_endian else np.dtype(name)
+    if name == ARROW_NAME:
+        return ARROW
     if name not in EXTENDED:
         raise KeyError(name)
     import ml_dtypes
@@ -47,6 +53,8 @@ def by_name(name: str) -> Dtype:
 @functools.cache
 def name_of(dtype: Dtype) -> str:
     """The name of a dtype of any byte order. Raises `TypeError` if it cannot travel."""
+    if dtype == ARROW:
+        return ARROW_NAME
     if dtype.name not in STANDARD and dtype.name not in EXTENDED:
         raise TypeError(f"arrays of dtype {dtype} cannot travel: use booleans, integers, floats or complex numbers")
     return dtype.name

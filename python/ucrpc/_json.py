@@ -9,8 +9,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from . import _arrays, _layout, _native
+from . import _arrays, _device, _layout, _native
 from ._dtypes import Array
+from ._items import Encoded
 from ._layout import Malformed
 
 _ARRAY = "$array"
@@ -149,13 +150,18 @@ def _members(value: Any) -> Iterator[tuple[Any, Any]]:
     return iter(value.items()) if isinstance(value, dict) else enumerate(value if isinstance(value, list) else ())
 
 
-def to_item(message: bytes, found: dict[str, Array]) -> bytes | list[Array | bytes]:
-    """A message of a stream, or its parts. It has no attachment, so its arrays follow the JSON."""
+def to_item(message: bytes, found: dict[str, Array]) -> Encoded:
+    """A message of a stream. Its arrays follow the JSON, unless Arrow's data is among them: then they are attached."""
     if not found:
         return message
     arrays = _arrays.to_arrays(found)
     text, trailer = _layout.describe(arrays)
-    return [b"%b\n%b\n" % (message, text.encode()), *map(_arrays.packed, arrays.values()), trailer]
+    head, packed = b"%b\n%b\n" % (message, text.encode()), [*map(_arrays.packed, arrays.values())]
+    if not any(it.dtype.names for it in packed) or _device.among(packed):
+        return [head, *packed, trailer]
+    return head, packed[0] if len(packed) == 1 and _arrays.is_immutable(packed[0]) else _native.copy_of(
+        [*packed, trailer]
+    )
 
 
 def from_item(item: _native.Unread) -> tuple[bytes, dict[str, Array]]:
@@ -165,4 +171,8 @@ def from_item(item: _native.Unread) -> tuple[bytes, dict[str, Array]]:
     description = item.readline()
     if not description.endswith(b"\n"):
         return message + description, {}
-    return message, _layout.copies(description[:-1].decode(errors="replace"), item)
+
+    text = description[:-1].decode(errors="replace")
+    if not item and item.has_attachment and _layout.needs_bytes(text):
+        return message, _layout.private(_layout.views(text, item.take_attachment()))
+    return message, _layout.copies(text, item)

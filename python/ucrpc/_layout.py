@@ -3,7 +3,7 @@
 import functools
 import json
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -91,7 +91,7 @@ def _is_shape(shape: list[Any]) -> bool:
 
 
 def _form(name: str, dtype: str, shape: list[int], offset: int) -> Form:
-    if dtype not in _dtypes.STANDARD and dtype not in _dtypes.EXTENDED:
+    if dtype not in _dtypes.STANDARD and dtype not in _dtypes.EXTENDED and dtype != _dtypes.ARROW_NAME:
         raise Malformed(f"the array {name!r:.80} has the unknown dtype {dtype!r:.80}")
     # NumPy also refuses an empty array whose other dimensions overflow.
     if math.prod(filter(None, shape)) * _dtypes.by_name(dtype).itemsize >= 1 << 63:
@@ -120,6 +120,11 @@ def forms_in(text: str | None, length: int, tail: Callable[[int], bytes]) -> dic
     return forms
 
 
+def needs_bytes(text: str) -> bool:
+    """Returns false if all arrays of a description are empty."""
+    return text.isdigit() or parse(text)[1] > 0
+
+
 def views(text: str | None, attachment: Any) -> dict[str, Array]:
     """The arrays in a buffer, without copies."""
     forms = forms_in(text, len(attachment), lambda length: bytes(memoryview(attachment)[-length:]))
@@ -132,5 +137,10 @@ def copies(text: str | None, attachment: _native.Unread) -> dict[str, Array]:
 
 
 def unpack(metadata: _metadata.Entries, attachment: _native.Buffer | None) -> dict[str, Array]:
-    """The `copies` for a request or a response."""
-    return _native.unpack(metadata, attachment) or copies(find(metadata), _native.Unread(attachment or b""))
+    """The `private` arrays of a request or a response."""
+    return _native.unpack(metadata, attachment) or private(views(find(metadata), attachment or b""))
+
+
+def private(sources: dict[str, Array], placed: Container[str] = ()) -> dict[str, Array]:
+    """Copies arrays, except for the `placed` ones and for Arrow's data, which is immutable."""
+    return {name: it if name in placed or it.dtype.names else it.copy() for name, it in sources.items()}

@@ -129,8 +129,7 @@ class Received:
         """
         contents = self._get()
         if contents.arrays is None:
-            placed = contents.placed
-            contents.arrays = {name: it if name in placed else it.copy() for name, it in contents.sources.items()}
+            contents.arrays = _layout.private(contents.sources, contents.placed)
         return contents.complete(contents.arrays) or _NoArrays()
 
     @property

@@ -1,7 +1,7 @@
 """Converts between a program's values and JSON with arrays, for typed services.
 
-msgspec does the work, and the hooks here add arrays, tensors, paths and pydantic's models. Only the receiver's own
-annotations choose the classes. Neither torch nor pydantic is imported unless the program has done so.
+msgspec does the work, and the hooks here add arrays, tensors, Arrow's data, paths and pydantic's models. Only the
+receiver's own annotations choose the classes. torch, pyarrow and pydantic are used only if the program imports them.
 """
 
 import array
@@ -23,7 +23,7 @@ import msgspec
 import msgspec.inspect as kinds
 import numpy as np
 
-from . import _arrays, _dlpack, _dtypes, _json, _native, _unset
+from . import _arrays, _arrow, _dlpack, _dtypes, _json, _native, _unset
 from ._cursor import have_same_bytes
 from ._device import OnDevice
 from ._dtypes import Array
@@ -89,6 +89,8 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
     """
     if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
         return _arrays.to_array
+    if _arrow.is_arrow(kind):
+        return _arrow.to_array
     if issubclass(kind, enum.Enum):
         return operator.attrgetter("value")
     if issubclass(kind, msgspec.Struct):
@@ -208,10 +210,12 @@ class Converter:
             ) from None
 
         self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
-        self.may_copy = self.has_models or any(isinstance(it, kinds.ByteArrayType) for it in parts)
-        """Each reference to an array may become a copy of it."""
-        self.runs_code = self.has_models or any(isinstance(it, kinds.DataclassType | kinds.StructType) for it in parts)
-        """A validator or a `__post_init__` may see the values."""
+        has_arrow = any(_arrow.is_arrow(getattr(it, "cls", None)) for it in parts)
+        self.may_copy = self.has_models or has_arrow or any(isinstance(it, kinds.ByteArrayType) for it in parts)
+        """Each reference to an array may become a copy of it, or cost its validation."""
+        has_classes = any(isinstance(it, kinds.DataclassType | kinds.StructType) for it in parts)
+        self.runs_code = self.has_models or has_arrow or has_classes
+        """pyarrow, a validator or a `__post_init__` may see the values."""
         classes = (it.cls for it in parts if isinstance(it, kinds.DataclassType | kinds.StructType))
         self.has_post_init = any(has_post_init(typing.get_origin(it) or it) for it in classes)
         self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
@@ -228,7 +232,7 @@ class Converter:
 
     def convert(self, plain: Any, unset: Unset) -> Any:
         """Raises `Malformed` if the value does not fit."""
-        if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
+        if type(plain) is self._ready and (self._ready is not np.ndarray or self._has_elements(plain)):
             return plain
         if self._items is not None and _native.is_list_of(plain, self._items, self._depth):
             return plain
@@ -242,6 +246,9 @@ class Converter:
             raise Malformed("Expected `object`, got an array") from None
         except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
             raise Malformed(str(error)) from None
+
+    def _has_elements(self, plain: Array) -> bool:
+        return plain.dtype.names is None if self._elements is None else plain.dtype.type is self._elements
 
 
 def _innermost(hint: Any) -> tuple[type | None, int]:
@@ -273,6 +280,8 @@ def _check(part: Any) -> None:
     kind = part.cls
     if is_model(kind):
         _check_pydantic()
+    elif _arrow.is_arrow(kind):
+        _arrow.check_version()
     elif not (is_tensor(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
         raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
 
@@ -305,6 +314,10 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
     if not isinstance(plain, np.ndarray):
         return plain
 
+    if plain.dtype.names and kind is not object:
+        if not _arrow.is_arrow(kind):
+            raise TypeError(f"Expected `{kind.__name__}`, got Arrow's data")
+        return _arrow.read(kind, plain)
     if is_tensor(kind):
         return _dlpack.to_torch(plain)
     if (scalar := scalar_type(hint)) and not issubclass(plain.dtype.type, scalar):
@@ -321,7 +334,7 @@ def restore_model(model: Any, plain: Any, unset: Unset) -> Any:
 
 @functools.cache
 def _fields_with_tensors(model: Any) -> dict[str, Any]:
-    """pydantic converts the other fields itself."""
+    """The fields with tensors or Arrow's data. pydantic converts the other fields itself."""
     return {name: it.annotation for name, it in model.model_fields.items() if _has_tensors(it.annotation, set())}
 
 
@@ -330,4 +343,4 @@ def _has_tensors(hint: Any, seen: set[Any]) -> bool:
     if is_model(hint) and hint not in seen:
         seen.add(hint)
         members = [field.annotation for field in hint.model_fields.values()]
-    return is_tensor(hint) or any(_has_tensors(member, seen) for member in members)
+    return is_tensor(hint) or _arrow.is_arrow(hint) or any(_has_tensors(member, seen) for member in members)

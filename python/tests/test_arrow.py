@@ -1,0 +1,262 @@
+"""Arrow's batches and tables in typed services."""
+
+import asyncio
+import dataclasses
+import decimal
+import random
+import struct
+from collections.abc import AsyncIterator, Iterable, Iterator
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pydantic
+import pytest
+from support import PATIENCE, listen_address, run_script
+
+import ucrpc
+from ucrpc import _arrow, _layout, _native
+
+WORDS = ["a", None, "ü", "longer than twelve bytes", "a"]
+MIXED = pa.record_batch(
+    {
+        "number": pa.array([1, None, 3, 4, 5], pa.int16()),
+        "flag": [True, False, None, True, True],
+        "text": WORDS,
+        "view": pa.array(WORDS, pa.string_view()),
+        "category": pa.array(WORDS).dictionary_encode(),
+        "nested": [[{"x": 1.5, "tags": ["a"]}], None, [], [{"x": None, "tags": None}], [None]],
+        "map": pa.array([[("k", 1)], [], None, [("a", 2), ("b", None)], []], pa.map_(pa.string(), pa.int8())),
+        "price": [decimal.Decimal("1.25"), None, None, None, decimal.Decimal("-3.00")],
+        "time": pa.array(range(5), pa.timestamp("s", "UTC")),
+        "tensor": pa.FixedShapeTensorArray.from_numpy_ndarray(np.arange(20).reshape(5, 2, 2)),
+    },
+    metadata={"source": "test"},
+)
+LARGE = pa.record_batch({"x": np.arange(1 << 17)})
+BATCHES = [MIXED, MIXED.slice(1, 3), MIXED.slice(5), LARGE, LARGE.slice(3, 1000)]
+# Each chunk has a dictionary of its own.
+CHUNKED = pa.table({"category": pa.chunked_array([pa.array(it).dictionary_encode() for it in (["a"], ["b", "c"])])})
+TABLES = [pa.Table.from_batches([MIXED, MIXED.slice(2)]), CHUNKED, pa.Table.from_batches([], MIXED.schema)]
+
+
+@dataclasses.dataclass
+class Shard:
+    mask: np.ndarray[Any, Any]
+    rows: pa.RecordBatch | None
+
+
+class Model(pydantic.BaseModel, arbitrary_types_allowed=True):
+    table: pa.Table
+
+
+def is_received(batch: Any) -> bool:
+    """Returns true if the first column lies in read-only memory. A copy of NumPy's or pyarrow's would be writable."""
+    return not batch.column(0).buffers()[1].is_mutable
+
+
+class Data:
+    def batch(self, value: pa.RecordBatch) -> pa.RecordBatch:
+        return value
+
+    def table(self, value: pa.Table) -> pa.Table:
+        return value
+
+    def model(self, value: Model) -> Model:
+        return value
+
+    def array(self, value: np.ndarray[Any, Any]) -> None: ...
+
+    def is_in_place(self, value: pa.RecordBatch) -> bool:
+        address = ucrpc.context().views["value"].ctypes.data
+        return bool(address % 8 or 0 < value.column(0).buffers()[1].address - address < 1024)
+
+    def batches(self, values: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        yield from values
+
+    async def tables(self, values: AsyncIterator[pa.Table]) -> AsyncIterator[pa.Table]:
+        async for value in values:
+            yield value
+
+    def shards(self, values: Iterable[Shard]) -> Iterator[Shard]:
+        yield from values
+
+    def count(self, values: Iterable[pa.RecordBatch]) -> int:
+        return sum(it.num_rows for it in values if is_received(it))
+
+    def reuse(self) -> Iterator[pa.RecordBatch]:
+        column = np.zeros(1 << 14)
+        for value in range(20):
+            column[:] = value
+            yield pa.record_batch({"x": column})
+
+
+@pytest.fixture(scope="module")
+def channel(transport: str) -> Iterator[ucrpc.Channel]:
+    with (
+        ucrpc.Server(listen_address(transport), ucrpc.Service.of(Data(), "test.Data")) as server,
+        ucrpc.Channel(server.address, timeout=PATIENCE) as it,
+    ):
+        yield it
+
+
+def assert_same(received: Iterable[Any], sent: list[Any]) -> None:
+    for ours, theirs in zip(received, sent, strict=True):
+        assert type(ours) is type(theirs) and ours.equals(theirs, check_metadata=True)
+
+
+def ipc(value: Any, **options: Any) -> bytes:
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, value.schema, options=pa.ipc.IpcWriteOptions(**options)) as writer:
+        writer.write(value)
+    return bytes(sink.getvalue())
+
+
+def replaced(data: bytes, old: bytes, new: bytes) -> bytes:
+    assert data.count(old) == 1
+    return data.replace(old, new)
+
+
+@pytest.mark.usefixtures("size")
+def test_arguments_and_results_keep_everything(channel: ucrpc.Channel) -> None:
+    remote = channel.proxy(Data, "test.Data")
+    assert_same(map(remote.batch, BATCHES), BATCHES)
+    assert_same(map(remote.table, TABLES), TABLES)
+    assert_same([remote.model(Model(table=CHUNKED)).table], [CHUNKED])
+
+
+def test_streams_keep_everything(channel: ucrpc.Channel) -> None:
+    remote: Any = channel.proxy(Data, "test.Data")
+    assert_same(remote.batches(BATCHES), BATCHES)
+    assert_same(remote.tables(TABLES), TABLES)
+
+    # After a mask of 3 bytes, the batch is not aligned.
+    shards = list(remote.shards(Shard(np.ones(it, bool), None if it == 1 else MIXED) for it in (0, 1, 3)))
+    assert_same([shards[0].rows, shards[2].rows], [MIXED] * 2)
+    assert [(it.mask.sum(), it.mask.flags.writeable) for it in shards] == [(0, True), (1, True), (3, True)]
+    assert shards[2].rows.column(0).buffers()[1].address % 8 == 0
+
+
+def test_arrow_on_asyncio(transport: str) -> None:
+    async def main() -> None:
+        async with (
+            ucrpc.AsyncServer(listen_address(transport), ucrpc.Service.of(Data(), "test.Data")) as server,
+            ucrpc.AsyncChannel(server.address, timeout=PATIENCE) as channel,
+        ):
+            remote: Any = channel.proxy(Data, "test.Data")
+            assert_same([await remote.batch(MIXED)], [MIXED])
+            assert_same([it async for it in remote.tables(remote.tables(TABLES))], TABLES)
+            assert await remote.count([MIXED, LARGE]) == MIXED.num_rows + LARGE.num_rows
+
+    asyncio.run(main())
+
+
+def test_the_receiver_makes_no_copy(channel: ucrpc.Channel) -> None:
+    remote = channel.proxy(Data, "test.Data")
+    assert remote.is_in_place(LARGE)
+    assert is_received(remote.batch(LARGE)) and is_received(next(remote.batches([LARGE])))
+    assert is_received(next(remote.shards([Shard(np.ones(8, bool), LARGE)])).rows)
+
+    buffer = _arrow.write(LARGE)
+    offset = _arrow.read(pa.RecordBatch, buffer).column(0).buffers()[1].address - pa.py_buffer(buffer).address
+    assert 0 < offset < 1024
+
+
+def test_a_generator_may_reuse_the_memory_of_a_batch(channel: ucrpc.Channel) -> None:
+    batches = list(channel.proxy(Data, "test.Data").reuse())
+    assert [set(it["x"].to_numpy()) for it in batches] == [{it} for it in range(20)]
+
+
+def test_an_item_is_an_empty_message_with_a_stream_of_the_ipc_format(channel: ucrpc.Channel) -> None:
+    [(message, data)] = channel.open("test.Data/batches", [ucrpc.Attached(b"", ipc(MIXED))]).with_attachments()
+    assert (message, data.tobytes()) == (b"", ipc(MIXED))
+
+
+def test_a_call_by_name_sends_a_batch_and_gets_its_bytes(channel: ucrpc.Channel) -> None:
+    assert channel.bind("test.Data/batch")(value=MIXED).tobytes() == ipc(MIXED)
+
+
+def test_values_that_do_not_fit_are_refused(channel: ucrpc.Channel) -> None:
+    remote = channel.proxy(Data, "test.Data")
+    with pytest.raises(ucrpc.InvalidArgument, match="2 batches, which only a Table can hold"):
+        remote.batch(CHUNKED)
+    with pytest.raises(ucrpc.InvalidArgument, match="got Arrow's data"):
+        remote.array(MIXED)
+    with pytest.raises(ucrpc.InvalidArgument, match="does not fit"):
+        remote.batch(np.ones(8, np.uint8))
+    with pytest.raises(TypeError, match="cannot have a second one"):
+        remote.count([ucrpc.Attached(MIXED, b"x")])
+
+
+def repeated_names() -> bytes:
+    """A schema whose 200 fields all refer to one long name."""
+    names = ["x" * 20_000, *[f"{it:03}" for it in range(199)]]
+    data = bytearray(pa.schema([(it, pa.int8()) for it in names]).serialize())
+    long, *short = (data.index(struct.pack("<I", len(it)) + it.encode() + b"\0") for it in names)
+    for target in short:
+        at = next(at for at in range(target - 4, 0, -4) if at + struct.unpack_from("<I", data, at)[0] == target)
+        struct.pack_into("<I", data, at, long - at)
+    return bytes(data)
+
+
+def numbers(*values: int, form: str = "q") -> bytes:
+    return struct.pack(f"<{len(values)}{form}", *values)
+
+
+STRINGS = ipc(pa.record_batch({"text": ["abc", "defg"]}))
+GROWING = pa.chunked_array([pa.array(it).dictionary_encode() for it in (["a"], ["a", "b"])])
+CATEGORIES = pa.DictionaryArray.from_arrays([0, 1000], ["a"], safe=False)
+VIEWS = ipc(pa.record_batch({"view": pa.array(["x" * 20, "y"], pa.string_view())}))
+MALFORMED = {
+    "[Oo]ffset": replaced(STRINGS, numbers(0, 3, 7, form="i"), numbers(0, 1 << 30, 7, form="i")),
+    "Invalid UTF8": replaced(STRINGS, b"abc", b"a\xffc"),
+    "out of bounds": ipc(pa.RecordBatch.from_arrays([CATEGORIES], ["category"])),
+    "no stream of the IPC format": STRINGS[:-20],
+    "goes on after its end": STRINGS + bytes(8),
+    "is compressed": ipc(LARGE, compression="zstd"),
+    "compressed: write": ipc(CHUNKED, compression="lz4"),
+    "version 5": ipc(LARGE, metadata_version=pa.ipc.MetadataVersion.V4),
+    "delta of a dictionary": ipc(pa.table({"category": GROWING}), emit_dictionary_deltas=True),
+    "more bytes than their message": replaced(STRINGS, numbers(16, 7), numbers(0, 24)),
+    "more buffers than it has": replaced(VIEWS, struct.pack("<IqI", 1, 1, 0), struct.pack("<IqI", 1, 1 << 30, 0)),
+    "repeats the same parts": repeated_names(),
+}
+
+
+@pytest.mark.parametrize("reason", MALFORMED)
+def test_malformed_data_fails_the_call(channel: ucrpc.Channel, reason: str) -> None:
+    data = MALFORMED[reason]
+    with pytest.raises(ucrpc.InvalidArgument, match=reason):
+        channel.upload("test.Data/count", [ucrpc.Attached(b"", data)])
+
+    metadata = {"ucrpc-arrays": f'[["value","arrow",[{len(data)}]]]'}
+    with pytest.raises(ucrpc.InvalidArgument, match=reason):
+        channel.call("test.Data/table", b'{"value":{"$array":"value"}}', attachment=data, metadata=metadata)
+
+
+def test_damaged_data_is_refused_or_safe_to_use() -> None:
+    whole, draw, refused = ipc(MIXED), random.Random(0), 0
+    for _ in range(3000):
+        data = bytearray(whole)
+        data[draw.randrange(len(data))] = draw.choice([0, 1, 0x7F, 0x80, 0xFF, draw.randrange(256)])
+        try:
+            batch = _arrow.read(pa.RecordBatch, _native.copy_of([data]))
+        except _layout.Malformed:
+            refused += 1
+        else:
+            pa.concat_batches([batch, batch]).validate(full=True)
+    assert 0 < refused < 3000
+
+
+def test_pyarrow_is_not_imported_for_a_peers_data() -> None:
+    run_script("""
+        import sys, ucrpc
+        service = ucrpc.Service("test.Any")
+        @service.method
+        def size(value) -> int:
+            return len(value)
+        with ucrpc.Server("tcp://127.0.0.1:0", service) as server, ucrpc.Channel(server.address, timeout=60) as channel:
+            metadata = {"ucrpc-arrays": '[["x","arrow",[8]]]'}
+            reply = channel.call("test.Any/size", b'{"value":{"$array":"x"}}', attachment=bytes(8), metadata=metadata)
+        assert reply.message == b"8" and "pyarrow" not in sys.modules
+    """)
