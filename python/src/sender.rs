@@ -11,7 +11,7 @@ use pyo3::{
     types::{PyBytes, PyTuple},
 };
 use ucrpc::{
-    Bytes, Streaming,
+    Bytes, Status, Streaming,
     raw::{__private::send_queued, streaming::StreamSender},
 };
 
@@ -34,19 +34,21 @@ use crate::{
 /// all the time.
 const AHEAD: usize = 256;
 
-/// How many of the messages that are ahead may have more than `SHORT_ITEM` bytes.
-const LONG_AHEAD: usize = 8;
+/// The messages that are ahead form groups of at least this many bytes. Waiting for single messages would wake the producer too often.
+const GROUP: usize = 512 << 10;
 
-/// `AHEAD` messages of this many bytes take 1 MiB.
-const SHORT_ITEM: usize = 4 << 10;
+/// How many groups a producer may be ahead. More would push large messages out of the processor's cache before they leave.
+const GROUPS_AHEAD: usize = 4;
 
 /// The producer of a message with more bytes of arrays is not ahead at all.
 const LARGE_ITEM: usize = 2 << 20;
 
 struct Queue {
     items: StreamSender<Item>,
-    /// A stream for each of the last long items, which ends when that item has left the queue.
-    long_items: VecDeque<Streaming<()>>,
+    /// A stream for each of the last groups, which ends when that group has left the queue.
+    groups: VecDeque<Streaming<()>>,
+    /// The bytes that were sent after the last complete group.
+    ungrouped: usize,
 }
 
 #[pyclass(frozen, module = "ucrpc._native")]
@@ -56,21 +58,25 @@ impl Sender {
     /// Gives false if nobody reads the stream any more. Dropping the future after its first poll makes the stream fail.
     fn send_item(&self, mut item: Item, is_large: bool) -> impl Future<Output = bool> + use<> {
         let shared = self.0.clone();
-        let mut queued = (item.len() > SHORT_ITEM || item.is_file()).then(|| item.watch());
         async move {
             let Some(mut queue) = lock(&shared).take() else { return false };
-            if queued.is_some()
-                && queue.long_items.len() == LONG_AHEAD
-                && let Some(mut oldest) = queue.long_items.pop_front()
-            {
-                oldest.next().await;
+            let mut queued = None;
+            queue.ungrouped += item.len();
+            if is_large || queue.ungrouped >= GROUP {
+                (queued, queue.ungrouped) = (Some(item.watch()), 0);
+                if queue.groups.len() == GROUPS_AHEAD
+                    && let Some(mut oldest) = queue.groups.pop_front()
+                {
+                    oldest.next().await;
+                }
             }
+
             let sent =
                 if item.has_extra() { send_queued(&mut queue.items, item).await } else { queue.items.send(item).await };
             if sent.is_err() {
                 return false;
             }
-            queue.long_items.extend(queued.take_if(|_| !is_large));
+            queue.groups.extend(queued.take_if(|_| !is_large));
             *lock(&shared) = Some(queue);
 
             if let Some(mut queued) = queued {
@@ -80,26 +86,18 @@ impl Sender {
         }
     }
 
-    /// Sends `item` with the range of a file or with a buffer as its attachment. The buffer is not copied.
-    fn send_attached(&self, mut item: Item, attachment: &Bound<'_, PyAny>) -> PyResult<Op> {
-        let mut range = None;
-        if let Ok(file) = attachment.cast::<OpenFile>() {
-            range = Some(file.get().range());
-        } else if let Some(bytes) = attachment.cast::<Buffer>().ok().and_then(|buffer| buffer.get().bytes()) {
-            item.attachment = bytes.into();
-        } else {
-            item.attachment = pieces(std::slice::from_ref(attachment))?.into();
-        }
-
+    /// Takes an `Encoded` of `_items.py`, and returns the future that sends it. It copies a message, but not an attachment.
+    fn send_encoded(&self, encoded: &Bound<'_, PyAny>) -> PyResult<impl Future<Output = Result<bool, Status>> + use<>> {
+        let (mut item, attached_file) = to_item(encoded)?;
+        let is_only_bytes = encoded.is_instance_of::<PyBytes>();
         let sender = Self(self.0.clone());
-        let sending = async move {
-            if let Some(range) = range {
-                item.attachment = range.read().await?.into();
+        Ok(async move {
+            if let Some(file) = attached_file {
+                item.attachment = Box::pin(file.range().read()).await?.into();
             }
-            let is_large = item.len() > LARGE_ITEM;
+            let is_large = item.is_file() || (!is_only_bytes && item.len() > LARGE_ITEM);
             Ok(sender.send_item(item, is_large).await)
-        };
-        Ok(Op::new(sending).light(true))
+        })
     }
 
     /// Makes each piece when there is room for it, and sends it as a message.
@@ -122,33 +120,18 @@ impl Sender {
     /// Sends an `Encoded` of `_items.py`. The operation waits for room, and gives false if nobody reads the stream any more.
     /// Cancelling it makes the stream fail.
     fn send(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Op> {
-        let mut is_large = false;
-        let item = if let Ok(bytes) = encoded.cast::<PyBytes>() {
-            Item::new(Bytes::copy_from_slice(bytes.as_bytes()))
-        } else if let Ok(pair) = encoded.cast::<PyTuple>() {
-            return self.send_attached(copy_message(&pair.get_item(0)?)?, &pair.get_item(1)?);
-        } else if let Ok(file) = encoded.cast::<OpenFile>() {
-            is_large = true;
-            Item::of_file(file.get().clone())
-        } else {
-            let item = copy_message(encoded)?;
-            is_large = item.len() > LARGE_ITEM;
-            item
-        };
-
-        let sending = self.send_item(item, is_large);
-        Ok(Op::new(async { Ok(sending.await) }).light(true))
+        Ok(Op::new(self.send_encoded(encoded)?).light(true))
     }
 
     /// Like `send`, but gives `None` instead of an operation if the message has found room at once. An event loop must not use
     /// this, because it may skip the turn in which a producer lets other tasks run.
-    fn send_at_once(&self, message: &[u8]) -> Option<Op> {
-        let mut sending = Box::pin(self.send_item(Item::new(Bytes::copy_from_slice(message)), false));
-        match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(true) => None,
-            Poll::Ready(false) => Some(Op::new(async { Ok(false) }).light(true)),
-            Poll::Pending => Some(Op::new(async { Ok(sending.await) }).light(true)),
-        }
+    fn send_at_once(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Option<Op>> {
+        let mut sending = Box::pin(self.send_encoded(encoded)?);
+        Ok(match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(true)) => None,
+            Poll::Ready(other) => Some(Op::new(async { other }).light(true)),
+            Poll::Pending => Some(Op::new(sending).light(true)),
+        })
     }
 
     /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
@@ -179,13 +162,29 @@ impl Sender {
     }
 }
 
-/// Copies `bytes`, or a list of buffers, into one message.
-fn copy_message(message: &Bound<'_, PyAny>) -> PyResult<Item> {
-    if let Ok(bytes) = message.cast::<PyBytes>() {
-        return Ok(Item::new(Bytes::copy_from_slice(bytes.as_bytes())));
+/// Returns the item for an `Encoded`, and the file that must still be read as its attachment.
+fn to_item(encoded: &Bound<'_, PyAny>) -> PyResult<(Item, Option<Box<OpenFile>>)> {
+    if let Ok(bytes) = encoded.cast::<PyBytes>() {
+        return Ok((Item::new(Bytes::copy_from_slice(bytes.as_bytes())), None));
     }
-    let mut copies = Copies::new(&message.extract::<Vec<_>>()?, PIECE)?;
-    Ok(Item::new(copying(message.py(), copies.bytes_left(), || copies.by_ref().collect::<Vec<_>>())))
+    if let Ok(file) = encoded.cast::<OpenFile>() {
+        return Ok((Item::of_file(file.get().clone()), None));
+    }
+    let Ok(pair) = encoded.cast::<PyTuple>() else {
+        let mut copies = Copies::new(&encoded.extract::<Vec<_>>()?, PIECE)?;
+        let copied = copying(encoded.py(), copies.bytes_left(), || copies.by_ref().collect::<Vec<_>>());
+        return Ok((Item::new(copied), None));
+    };
+
+    let ((mut item, _), attachment) = (to_item(&pair.get_item(0)?)?, pair.get_item(1)?);
+    if let Ok(file) = attachment.cast::<OpenFile>() {
+        return Ok((item, Some(Box::new(file.get().clone()))));
+    }
+    item.attachment = match attachment.cast::<Buffer>().ok().and_then(|buffer| buffer.get().bytes()) {
+        Some(bytes) => bytes.into(),
+        None => pieces(&[attachment])?.into(),
+    };
+    Ok((item, None))
 }
 
 fn copies(buffers: &[Bound<'_, PyAny>], as_batches: bool) -> PyResult<Copies> {
@@ -202,6 +201,6 @@ pub(crate) fn copy_pieces(buffer: &Bound<'_, PyAny>, as_batches: bool) -> PyResu
 #[pyfunction]
 pub(crate) fn pipe() -> (Sender, Receiver) {
     let (items, messages) = Streaming::channel(AHEAD);
-    let queue = Queue { items, long_items: VecDeque::new() };
+    let queue = Queue { items, groups: VecDeque::new(), ungrouped: 0 };
     (Sender(Arc::new(Mutex::new(Some(queue)))), Receiver::new(messages))
 }

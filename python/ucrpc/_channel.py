@@ -126,7 +126,7 @@ def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
 
     def send_all() -> None:
         try:
-            if all(producer.sender.send(request).wait() for request in requests):
+            if all(sending is None or sending.wait() for sending in map(producer.sender.send_at_once, requests)):
                 producer.sender.finish()
         except BaseException as error:
             producer.fail(error)

@@ -167,6 +167,7 @@ class Handler:
 
         await self._to_host(cx, runner)
         sender = cx._open()
+        send = sender.send if self.is_async else sender.send_at_once
         try:
             async for item in iterator:
                 if self.damage is not None and self.destination is None:
@@ -182,10 +183,10 @@ class Handler:
                 if _device.in_use and type(message) is list and _device.among(message):
                     message = await self._item_to_host(message, cx, runner)
 
-                if type(message) is bytes and not self.is_async:
-                    sending = sender.send_at_once(message)
-                else:
-                    sending = self._prepare(sender.send, message)
+                try:
+                    sending = send(message)
+                except Exception as error:
+                    raise self._unsendable(error) from None
                 # That has made a copy, and the generator may want to resize or close this memory.
                 del message
                 if sending is not None and not await runner.wait(sending):
