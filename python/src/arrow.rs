@@ -3,7 +3,7 @@
 //! pyarrow can validate a batch only after it has read it. This refuses whatever would let that reading take far more memory than the
 //! stream has, or work on the unchecked data. The numbers of the fields are those of `Message.fbs` and `Schema.fbs` in Arrow's format.
 
-use pyo3::prelude::*;
+use pyo3::{prelude::*, types::PyBytes};
 
 use crate::{errors::invalid, memory::export::with_bytes};
 
@@ -175,20 +175,32 @@ fn check_message(metadata: &[u8]) -> Checked<usize> {
     Ok(body_len)
 }
 
-fn check_stream(mut rest: &[u8]) -> Checked<()> {
+/// Returns the first message if the stream has exactly two, which for a valid one are a schema and a batch.
+fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
+    let (mut rest, mut messages, mut first) = (stream, 0, None);
     while !rest.is_empty() {
         let (len, after) = rest.strip_prefix(&CONTINUATION).and_then(<[u8]>::split_first_chunk).ok_or(BROKEN)?;
         let (metadata, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or(BROKEN)?;
         if metadata.is_empty() {
-            return if after.is_empty() { Ok(()) } else { Err("it goes on after its end") };
+            if !after.is_empty() {
+                return Err("it goes on after its end");
+            }
+            break;
         }
+
         rest = after.get(check_message(metadata)?..).ok_or(BROKEN)?;
+        first = first.or(Some(&stream[..stream.len() - rest.len()]));
+        messages += 1;
     }
-    Ok(())
+    Ok(first.filter(|_| messages == 2))
 }
 
-/// Raises `ValueError` with the reason unless pyarrow may read these bytes.
+/// Raises `ValueError` with the reason unless pyarrow may read these bytes. Returns the message of their schema if that has at most
+/// `max_schema` bytes, and one message follows it.
 #[pyfunction]
-pub(crate) fn check_arrow(stream: &Bound<'_, PyAny>) -> PyResult<()> {
-    with_bytes(stream, check_stream)?.map_err(invalid)
+pub(crate) fn check_arrow<'py>(stream: &Bound<'py, PyAny>, max_schema: usize) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    with_bytes(stream, |bytes| {
+        let schema = check_stream(bytes).map_err(invalid)?.filter(|schema| schema.len() <= max_schema);
+        Ok(schema.map(|schema| PyBytes::new(stream.py(), schema)))
+    })?
 }

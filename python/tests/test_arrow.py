@@ -162,14 +162,24 @@ def test_the_receiver_makes_no_copy(channel: ucrpc.Channel) -> None:
     assert 0 < offset < 1024
 
 
+def test_schemas_that_differ_a_little_are_not_confused(channel: ucrpc.Channel) -> None:
+    plain = pa.record_batch({"x": [[1]]})
+    fields = [plain.schema[0].with_metadata({"unit": "m"}), pa.field("x", pa.list_(pa.field("other", pa.int64())))]
+    similar = [plain, plain.replace_schema_metadata({"epoch": "1"}), *(plain.cast(pa.schema([it])) for it in fields)]
+    similar += [pa.record_batch({"x": pa.array([it]).dictionary_encode()}) for it in "ab"]
+    assert_same(channel.proxy(Data, "test.Data").batches(similar * 3), similar * 3)
+
+
 def test_a_generator_may_reuse_the_memory_of_a_batch(channel: ucrpc.Channel) -> None:
     batches = list(channel.proxy(Data, "test.Data").reuse())
     assert [set(it["x"].to_numpy()) for it in batches] == [{it} for it in range(20)]
 
 
 def test_an_item_is_an_empty_message_with_a_stream_of_the_ipc_format(channel: ucrpc.Channel) -> None:
-    [(message, data)] = channel.open("test.Data/batches", [ucrpc.Attached(b"", ipc(MIXED))]).with_attachments()
-    assert (message, data.tobytes()) == (b"", ipc(MIXED))
+    # The second small batch is written with a schema from the cache.
+    streams = [ipc(it) for it in (MIXED, LARGE.slice(0, 3), LARGE.slice(0, 4), LARGE)]
+    received = channel.open("test.Data/batches", [ucrpc.Attached(b"", it) for it in streams]).with_attachments()
+    assert [(message, data.tobytes()) for message, data in received] == [(b"", it) for it in streams]
 
 
 def test_a_call_by_name_sends_a_batch_and_gets_its_bytes(channel: ucrpc.Channel) -> None:
@@ -211,6 +221,7 @@ MALFORMED = {
     "[Oo]ffset": replaced(STRINGS, numbers(0, 3, 7, form="i"), numbers(0, 1 << 30, 7, form="i")),
     "Invalid UTF8": replaced(STRINGS, b"abc", b"a\xffc"),
     "out of bounds": ipc(pa.RecordBatch.from_arrays([CATEGORIES], ["category"])),
+    "[Dd]ictionar": bytes(CHUNKED.schema.serialize()) + bytes(CHUNKED.to_batches()[0].serialize()),
     "no stream of the IPC format": STRINGS[:-20],
     "goes on after its end": STRINGS + bytes(8),
     "is compressed": ipc(LARGE, compression="zstd"),
@@ -234,8 +245,9 @@ def test_malformed_data_fails_the_call(channel: ucrpc.Channel, reason: str) -> N
         channel.call("test.Data/table", b'{"value":{"$array":"value"}}', attachment=data, metadata=metadata)
 
 
-def test_damaged_data_is_refused_or_safe_to_use() -> None:
-    whole, draw, refused = ipc(MIXED), random.Random(0), 0
+@pytest.mark.parametrize("dropped", [[], ["category", "tensor"]], ids=["whole", "with a cached schema"])
+def test_damaged_data_is_refused_or_safe_to_use(dropped: list[str]) -> None:
+    whole, draw, refused = ipc(MIXED.drop_columns(dropped)), random.Random(0), 0
     for _ in range(3000):
         data = bytearray(whole)
         data[draw.randrange(len(data))] = draw.choice([0, 1, 0x7F, 0x80, 0xFF, draw.randrange(256)])

@@ -5,7 +5,7 @@ use std::{ffi::c_int, ptr::NonNull};
 use pyo3::{exceptions::PyMemoryError, ffi, prelude::*};
 use ucrpc::{Bytes, MemoryRegion, RegionBuf, SharedBuf};
 
-use super::export::{Copies, Export, copying};
+use super::export::{Export, join};
 use crate::errors::{invalid, setup_failed};
 
 /// Arrow's columns need 8 bytes, and its decimals 16.
@@ -89,8 +89,7 @@ impl Buffer {
 /// Joins buffers in immutable memory, which the transport's pool provides if they are large.
 #[pyfunction]
 pub(crate) fn copy_of(py: Python<'_>, pieces: Vec<Bound<'_, PyAny>>) -> PyResult<Buffer> {
-    let mut copies = Copies::new(&pieces, usize::MAX)?;
-    Ok(Buffer::immutable(copying(py, copies.bytes_left(), || copies.next().unwrap_or_default())))
+    join(py, &pieces).map(Buffer::immutable)
 }
 
 /// Copies each piece to its offset in `size` bytes of sealed shared memory.

@@ -168,6 +168,24 @@ pub(crate) fn copying<T: Send>(py: Python<'_>, len: usize, copy: impl FnOnce() -
     if len < LONG_COPY { copy() } else { py.detach(copy) }
 }
 
+/// Copies the bytes of objects into one buffer.
+pub(crate) fn join(py: Python<'_>, objects: &[Bound<'_, PyAny>]) -> PyResult<Bytes> {
+    let views = objects.iter().map(|object| View::new(object, ffi::PyBUF_SIMPLE)).collect::<PyResult<Vec<_>>>()?;
+    let len = views.iter().map(|view| view.memory().len()).sum();
+
+    Ok(copying(py, len, || {
+        let mut joined = Memory::new(len);
+        let mut done = 0;
+        for view in &views {
+            // SAFETY: the views keep these bytes alive until this function returns.
+            let source = unsafe { view.memory().as_ref() };
+            joined[done..][..source.len()].copy_from_slice(source);
+            done += source.len();
+        }
+        joined.freeze(0)
+    }))
+}
+
 /// Copies the bytes of objects, one piece at a time. Nothing refers to the objects once this is dropped.
 pub(crate) struct Copies {
     sources: Vec<Export>,
