@@ -101,6 +101,18 @@ def cat(path: bytes, cx: ucrpc.Context) -> Iterator[File]:
 
 
 @files.raw
+def fetch(paths: Iterator[bytes], cx: ucrpc.Context) -> bytes:
+    cx.send(attachment=File(next(paths).decode()))
+    return b""
+
+
+@files.raw
+def preface(path: bytes, cx: ucrpc.Context) -> Iterator[bytes]:
+    cx.send(attachment=File(path.decode()))
+    return iter([bytes(cx.attachment)])
+
+
+@files.raw
 def lengths(messages: ucrpc.Requests[bytes], cx: ucrpc.Context) -> bytes:
     return b" ".join(b"%b:%d" % (message, len(data)) for message, data in messages.with_attachments())
 

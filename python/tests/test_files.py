@@ -1,6 +1,7 @@
 """Ranges of files as attachments, as targets, and as the items of streams."""
 
 import asyncio
+import contextlib
 import gzip
 import io
 import os
@@ -16,7 +17,7 @@ import file_service
 import numpy as np
 import pytest
 from probe_rpc import AsyncProbeClient, Note, ProbeClient
-from support import HERE, PATIENCE, listen_address, start, until
+from support import HERE, PATIENCE, listen_address, start, start_script, until
 
 import ucrpc
 from ucrpc import File
@@ -131,6 +132,14 @@ def test_files_in_typed_and_raw_methods(client: ProbeClient, source: Path, targe
     assert target.read_bytes() == DATA[2:]
     assert channel.open("test.Files/cat", bytes(source)).write_to(File(target)) == len(DATA)
     assert target.read_bytes() == DATA
+
+
+def test_an_upload_and_a_stream_may_answer_with_a_file(client: ProbeClient, source: Path, target: Path) -> None:
+    reply = client.channel.upload("test.Files/fetch", [bytes(source)], into=File(target))
+    assert (reply.written, target.read_bytes()) == (len(DATA), DATA)
+
+    stream = client.channel.open("test.Files/preface", bytes(source), attachment=File(source, 0, 3))
+    assert (stream.attachment.tobytes(), list(stream)) == (DATA, [DATA[:3]])
 
 
 def test_a_file_object_is_flushed_and_keeps_its_position(client: ProbeClient) -> None:
@@ -297,10 +306,29 @@ def test_a_killed_server_fails_both_directions(transport: str, source: Path, tmp
     assert errors == [ucrpc.Unavailable] * 2
 
 
+def test_a_killed_client_fails_the_handlers_write(address: str, source: Path, target: Path) -> None:
+    program = """
+        import sys, threading, file_service, ucrpc
+        address, source, target = sys.argv[1:]
+        def blocks():
+            yield ucrpc.File(source)
+            threading.Event().wait()
+        print("started")
+        ucrpc.Channel(address, timeout=60).bind(file_service.put)(target, blocks())
+    """
+    with start_script(program, address, str(source), str(target)):
+        until(lambda: has_all_data(target))
+    until(lambda: f"{target} has failed" in file_service.events)
+
+
 @pytest.mark.linux
 def test_no_descriptor_outlives_its_call(client: ProbeClient, source: Path, sparse: Path, target: Path) -> None:
     def open_files() -> set[Path]:
-        return {Path(os.path.realpath(it)) for it in Path("/proc/self/fd").iterdir()} & {source, sparse, target}
+        found = set()
+        for descriptor in Path("/proc/self/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                found.add(descriptor.readlink())
+        return found & {source, sparse, target}
 
     client.echo(Note(text=str(source)), attachment=File(source), into=File(target))
     client.sum([Note(text=str(target)), File(source)])

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 import servers
 from probe_rpc import AsyncProbeClient, Note, ProbeClient
-from support import PATIENCE, listen_address
+from support import PATIENCE, listen_address, start_server
 
 import ucrpc
 from ucrpc import Attached
@@ -56,6 +56,23 @@ def test_each_attachment_stays_with_its_message(client: ProbeClient) -> None:
     received = list(client.double(items).with_attachments())
     assert [(note.number, data.tobytes()) for note, data in received] == [(at, it * 2) for at, it in enumerate(sent)]
     assert all(data.readonly and np.frombuffer(data, np.uint8).ctypes.data % 16 == 0 for _, data in received if data)
+
+
+def test_a_rust_server_reads_and_writes_attachments(transport: str, tmp_path: Path) -> None:
+    content = np.random.default_rng(0).bytes(3 << 20)
+    (tmp_path / "source").write_bytes(content)
+    with (
+        start_server("rust", listen_address(transport)) as server,
+        ProbeClient(server.address, timeout=PATIENCE) as rust,
+    ):
+        stream = rust.double([Attached(Note(number=2), b"abc"), ucrpc.File(tmp_path / "source")])
+        note, data = next(stream.with_attachments())
+        assert (note.number, data.tobytes(), stream.write_to(ucrpc.File(tmp_path / "copy"))) == (
+            4,
+            b"abc",
+            len(content),
+        )
+    assert (tmp_path / "copy").read_bytes() == content
 
 
 def test_a_buffer_is_copied_when_the_stream_takes_it(client: ProbeClient, tmp_path: Path) -> None:

@@ -65,8 +65,10 @@ impl Probe for Handlers {
         Ok(number(sum))
     }
 
-    async fn double(&self, _: &mut CallContext, mut notes: Streaming<Note>) -> Result<Streaming<Note>, Status> {
-        let next = move || notes.blocking_next().map(|note| Ok(number(2 * note?.number)));
+    /// Each answer has the attachment of its note.
+    async fn double(&self, _: &mut CallContext, notes: Streaming<Note>) -> Result<Streaming<Note>, Status> {
+        let mut notes = notes.with_attachments();
+        let next = move || notes.blocking_next().map(|pair| pair.map(|(note, data)| (number(2 * note.number), data)));
         let (mut sender, doubled) = Streaming::channel(1);
         std::thread::spawn(move || {
             let sent = std::iter::from_fn(next).try_for_each(|note: Result<_, Status>| park_on(sender.send(note?)));
@@ -75,7 +77,7 @@ impl Probe for Handlers {
                 Err(status) => sender.fail(status),
             }
         });
-        Ok(doubled)
+        Ok(doubled.attach())
     }
 }
 
