@@ -15,12 +15,12 @@ import json
 import os
 import pickle
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 
 import numpy as np
+from turns import Processes, cpu_time, free_address, take_turns
 
 SMALL = bytes(64)
 IN_FLIGHT = 64
@@ -28,7 +28,6 @@ SECONDS = 0.3
 SIZES = {"1 MiB": 1 << 20, "64 MiB": 64 << 20}
 VALUES = {"64 characters": "x" * 64, "768 floats": np.ones(768, np.float32), "8,192 integers": list(range(8192))}
 CASES = {"method": [*VALUES, "1 MiB"], "plain": ["blocking", *SIZES], "async": ["asyncio", "64 in flight"]}
-TUNED = {"MALLOC_ARENA_MAX": "1", "MALLOC_MMAP_MAX_": "0", "MALLOC_TRIM_THRESHOLD_": str(1 << 32)}
 GRPC_OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 
 
@@ -206,11 +205,6 @@ async def measure(case, call, get, target):
     return sum(await asyncio.gather(*(caller() for _ in range(IN_FLIGHT if case == "64 in flight" else 1))))
 
 
-def cpu_time(pid):
-    """The CPU time of another process, from the clock that Linux derives from its id."""
-    return time.clock_gettime(~pid << 3 | 2)
-
-
 async def client(library, kind, address, server):
     call, get = globals()[f"call_{library}"](kind, address)
     targets = {name: np.zeros(size, np.uint8) for name, size in SIZES.items()}
@@ -225,50 +219,24 @@ async def client(library, kind, address, server):
 
 
 def addresses(folder, kind):
-    import socket
-
-    def port():
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            return f"tcp://127.0.0.1:{free.getsockname()[1]}"
-
     return {
         ("ucrpc", "local"): f"shm://{folder}/ucrpc-{kind}",
         ("pyzmq", "local"): f"ipc://{folder}/pyzmq-{kind}",
-        ("ucrpc", "TCP"): port(),
-        ("pyzmq", "TCP"): port(),
-        **({} if kind == "method" else {("grpcio", "TCP"): port()}),
+        ("ucrpc", "TCP"): free_address(),
+        ("pyzmq", "TCP"): free_address(),
+        **({} if kind == "method" else {("grpcio", "TCP"): free_address()}),
     }
 
 
 def run_rounds(kind, rounds, folder):
     """Returns the seconds and the CPU seconds of a call in each round, by case, library and transport."""
-    processes = []
     cores = sorted(os.sched_getaffinity(0))[:2]
-
-    def spawn(core, *arguments):
-        command = ["taskset", "--cpu-list", str(core), sys.executable, __file__, *arguments]
-        pipe = subprocess.PIPE
-        processes.append(subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True, env=os.environ | TUNED))
-        return processes[-1]
-
-    results = {}
-    try:
+    with Processes(__file__) as processes:
         clients = {}
         for (library, transport), address in addresses(folder, kind).items():
-            server = spawn(cores[0], "serve", library, kind, address)
-            clients[library, transport] = spawn(cores[-1], "call", library, kind, address, str(server.pid))
-        # The first round connects and warms up.
-        for number in range(rounds + 1):
-            for case in CASES[kind]:
-                for way, process in clients.items():
-                    print(case, file=process.stdin, flush=True)
-                    result = json.loads(process.stdout.readline())
-                    results.setdefault((case, *way), []).extend([result] if number else [])
-    finally:
-        for process in processes:
-            process.kill()
-            process.wait()
-    return results
+            server = processes.spawn(cores[0], "serve", library, kind, address)
+            clients[library, transport] = processes.spawn(cores[-1], "call", library, kind, address, str(server.pid))
+        return take_turns(clients, CASES[kind], rounds)
 
 
 def main(rounds, kinds):
