@@ -274,13 +274,15 @@ def test_a_list_of_models_heeds_their_overrides_and_reports_one_error() -> None:
     assert "hunter2" not in caught.value.message
 
 
-@pytest.mark.parametrize(("size", "ahead"), [(4096, 256), (4097, 8)])
-def test_a_producer_is_far_ahead_only_with_short_messages(size: int, ahead: int) -> None:
+@pytest.mark.parametrize(("size", "ahead", "group"), [(4096, 256, 1), (64 << 10, 39, 8), (1 << 20, 4, 1)])
+def test_a_producer_is_far_ahead_only_with_short_messages(size: int, ahead: int, group: int) -> None:
     sender, stream = _native.pipe()
     for _ in range(ahead):
         assert sender.send(bytes(size)).wait(PATIENCE)
-    stream.ready().wait()
-    stream.pop()
-    assert sender.send(bytes(size)).wait(PATIENCE)
+    for _ in range(group):
+        stream.ready().wait()
+        stream.pop()
+    for _ in range(group):
+        assert sender.send(bytes(size)).wait(PATIENCE)
     with pytest.raises(TimeoutError):
         sender.send(bytes(size)).wait(0)
