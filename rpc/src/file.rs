@@ -146,7 +146,7 @@ impl CallContext {
     pub async fn attach_file(&mut self, range: FileRange) -> Result<(), Status> {
         // An earlier block would count against the wait for this one.
         self.set_attachment(Segments::new());
-        let limit = self.peer().connection().map_or(LONGEST, |connection| connection.max_message.min(LONGEST));
+        let limit = self.peer().max_response().min(LONGEST);
         let block = range.read_for(self.peer().observer().and_then(Client::of), limit).await?;
         self.set_attachment(block);
         Ok(())

@@ -232,7 +232,11 @@ fn a_range_that_cannot_be_read_fails_with_its_cause(bed: &Bed) {
 
     // The client chooses this length, so the server must refuse it before it takes the memory.
     scene.source.set_len(1 << 30).unwrap();
-    assert_fails(scene.client.echo(range(0, None)).blocking(), GrpcCode::ResourceExhausted, "send it as a stream");
+    let generous = bed.channel(&scene.server).max_message(3 << 29).connect_lazy().unwrap();
+    block_on(generous.connected()).unwrap();
+    for client in [scene.client.clone(), EchoClient::new(generous)] {
+        assert_fails(client.echo(range(0, None)).blocking(), GrpcCode::ResourceExhausted, "send it as a stream");
+    }
 
     let folder = tempfile::tempdir().unwrap();
     let with = |source| Scene::with(bed, source, file_of(&[]));

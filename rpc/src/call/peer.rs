@@ -19,15 +19,24 @@ pub struct Peer {
     server: Option<Arc<Life>>,
     /// What a session of brpc's protocol shares with its handlers. Its type belongs to a layer above.
     session: Option<Arc<dyn Any + Send + Sync>>,
+    /// The server's limit for a response's frame.
+    max_body_size: u32,
 }
 
 impl Peer {
     /// Nobody: no server carries the call.
-    pub(super) const NONE: &'static Self = &Self { identity: None, connection: None, server: None, session: None };
+    pub(super) const NONE: &'static Self =
+        &Self { identity: None, connection: None, server: None, session: None, max_body_size: u32::MAX };
 
     /// The client at the other end of a server's connection.
-    pub(crate) fn new(server: &Arc<Life>, connection: &Sender) -> Self {
-        Self { identity: None, connection: Some(connection.observer()), server: Some(server.clone()), session: None }
+    pub(crate) fn new(server: &Arc<Life>, connection: &Sender, max_body_size: u32) -> Self {
+        Self {
+            identity: None,
+            connection: Some(connection.observer()),
+            server: Some(server.clone()),
+            session: None,
+            max_body_size,
+        }
     }
 
     pub(crate) fn with_session(self, session: impl Any + Send + Sync) -> Self {
@@ -78,6 +87,11 @@ impl Peer {
     /// See [`Observer::id`].
     pub(crate) fn connection_id(&self) -> Option<usize> {
         self.connection.as_ref().map(Observer::id)
+    }
+
+    /// The longest response that the server sends, and that the client has said that it takes.
+    pub(crate) fn max_response(&self) -> u64 {
+        self.connection().map_or(u64::MAX, |connection| connection.max_message).min(self.max_body_size.into())
     }
 
     pub(crate) fn observer(&self) -> Option<&Observer> {

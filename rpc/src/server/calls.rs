@@ -50,7 +50,7 @@ impl Monitor {
         let dispatcher = all.iter().find(|one| one.id() == own).unwrap_or_else(|| self.place.any());
         Calls(Arc::new(Client {
             server: LocalArc::new(self.server.clone()),
-            peer: Arc::new(Peer::new(&self.server.life, connection)),
+            peer: Arc::new(Peer::new(&self.server.life, connection, self.server.limits.max_body_size)),
             dispatcher: dispatcher.clone(),
             unread: Unread::new(self.server.clone(), dispatcher.clone()),
         }))
