@@ -241,6 +241,9 @@ fn a_range_that_cannot_be_read_fails_with_its_cause(bed: &Bed) {
     let folder = tempfile::tempdir().unwrap();
     let with = |source| Scene::with(bed, source, file_of(&[]));
     fails(&with(File::open(folder.path()).unwrap()), 0, None, GrpcCode::InvalidArgument, "not a regular file");
+    if cfg!(target_os = "linux") {
+        fails(&with(File::open("/proc/version").unwrap()), 0, None, GrpcCode::InvalidArgument, "with a size");
+    }
     let write_only = File::create(folder.path().join("file")).unwrap();
     write_only.set_len(9).unwrap();
     fails(&with(write_only), 0, None, GrpcCode::Internal, "cannot read the file: Bad file descriptor");

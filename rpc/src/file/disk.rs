@@ -25,9 +25,11 @@ pub(super) fn check_range(file: &File, start: u64, end: Option<u64>) -> Result<R
         return Err(Status::invalid_argument(format!("the range {start}..{end} ends before it starts")));
     }
     let metadata = file.metadata().map_err(|error| failed("read", error))?;
-    if !metadata.is_file() {
-        // A device or a pipe reports a size of 0, which would pass for an empty file.
-        let no_size = || Status::invalid_argument("this is not a regular file, so its range needs an end");
+    // A device, a pipe and a file below /proc report a size of 0, which would pass for an empty file.
+    let hides_data =
+        || file.read_at(&mut [0], 0).is_ok_and(|read| read > 0) && file.metadata().is_ok_and(|again| again.len() == 0);
+    if !metadata.is_file() || (metadata.len() == 0 && hides_data()) {
+        let no_size = || Status::invalid_argument("this is not a regular file with a size, so its range needs an end");
         return end.map(|end| start..end).ok_or_else(no_size);
     }
     let (size, last) = (metadata.len(), end.unwrap_or(start));
