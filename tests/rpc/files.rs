@@ -259,7 +259,8 @@ fn a_file_that_shrinks_fails_its_stream(bed: &Bed) {
     let mut blocks = scene.download(0, None).with_attachments();
     blocks.blocking_next().unwrap().unwrap();
     scene.source.set_len(SIZE as u64).unwrap();
-    assert_fails(block_on(blocks.attach().write_to(&file_of(&[]), 0)), GrpcCode::DataLoss, "has shrunk");
+    let status = block_on(blocks.attach().write_to(&file_of(&[]), 0)).unwrap_err();
+    assert!(status.to_string().starts_with("DataLoss: the file has shrunk"), "{status}");
     scene.holds_nothing();
 }
 
