@@ -15,7 +15,7 @@ use ucrpc::{
 use crate::{
     cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
-    file::OpenFile,
+    file::{OpenFile, Target},
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
@@ -90,7 +90,7 @@ pub(crate) struct Prepared<Req, Resp> {
     trace: Option<Metadata>,
     loans: Loans,
     source_file: Option<Box<OpenFile>>,
-    target_file: Option<Box<OpenFile>>,
+    target_file: Option<Box<Target>>,
     /// The call uses the caller's arrays or files.
     has_arrays: bool,
 }
@@ -136,7 +136,7 @@ impl<Req, Resp> Prepared<Req, Resp> {
         }
         self.has_arrays = options.source_file.is_some() || options.target_file.is_some();
         self.source_file = options.source_file.map(Box::new);
-        self.target_file = options.target_file.map(Box::new);
+        self.target_file = options.target_file.map(|file| Box::new(file.into_target()));
 
         let pieces = export::pieces(&options.send)?;
         if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {

@@ -1,19 +1,22 @@
 //! A range of an open file, which ucrpc's file threads read and write.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     ops::Bound,
     os::fd::{AsRawFd, RawFd},
+    path::PathBuf,
     pin::Pin,
-    sync::Arc,
+    process,
+    sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
 use futures_core::Stream;
 use pyo3::prelude::*;
-use ucrpc::{Bytes, FileRange, Status, Streaming};
+use ucrpc::{Bytes, FileRange, Status, Streaming, raw::__private::on_file_thread};
 
 use crate::{
+    lock::lock,
     memory::{buffer::Buffer, descriptor::duplicate},
     op::Op,
 };
@@ -26,8 +29,39 @@ pub(crate) struct OpenFile {
     offset: u64,
     /// `None` reads to the file's end, and writes without a limit.
     length: Option<u64>,
-    /// After a write has succeeded, the file ends where that has ended.
-    truncates: bool,
+    /// Set until the write begins, if the file is a temporary one.
+    replacement: Arc<Mutex<Option<Replacement>>>,
+}
+
+/// A temporary file that takes the place of another when it is complete. So readers never see a part of it, and a write that has failed
+/// or was cancelled cannot reach the result of its retry. Dropping this removes the file.
+#[derive(Debug)]
+struct Replacement {
+    temporary: PathBuf,
+    target: PathBuf,
+    process: u32,
+}
+
+impl Replacement {
+    fn complete(self) -> Result<(), Status> {
+        let failed = |error| Status::internal(format!("cannot replace the file: {error}"));
+        fs::rename(&self.temporary, &self.target).map_err(failed)
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        if self.process == process::id() {
+            // After the rename, nothing has this name.
+            _ = fs::remove_file(&self.temporary);
+        }
+    }
+}
+
+/// A file for one write. Unlike an `OpenFile`, no traceback can keep it.
+pub(crate) struct Target {
+    range: OpenFile,
+    replacement: Option<Replacement>,
 }
 
 impl OpenFile {
@@ -36,12 +70,20 @@ impl OpenFile {
         FileRange::new(self.file.clone(), (Bound::Included(self.offset), end))
     }
 
+    pub(crate) fn into_target(self) -> Target {
+        let replacement = lock(&self.replacement).take();
+        Target { range: self, replacement }
+    }
+}
+
+impl Target {
     /// Writes the blocks that `next` yields, and returns the number of their bytes.
     pub(crate) async fn write(
-        &self,
+        self,
         mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> + Send + Unpin + 'static,
     ) -> Result<u64, Status> {
-        let length = self.length.unwrap_or(u64::MAX);
+        let Self { range, replacement } = self;
+        let length = range.length.unwrap_or(u64::MAX);
         let mut room = length;
         let blocks = PollFn(move |cx: &mut Context<'_>| {
             let fit = |block: Bytes| {
@@ -53,9 +95,10 @@ impl OpenFile {
             next(cx).map(|block| block.map(|block| block.and_then(fit)))
         });
 
-        let written = Streaming::new(blocks).attach().write_to(&self.file, self.offset).await?;
-        if self.truncates {
-            self.file.set_len(self.offset + written)?;
+        let written = Streaming::new(blocks).attach().write_to(&range.file, range.offset).await?;
+        if let Some(replacement) = replacement {
+            // Freeing a large file's blocks takes long.
+            on_file_thread(move || replacement.complete()).await?;
         }
         Ok(written)
     }
@@ -63,9 +106,12 @@ impl OpenFile {
 
 #[pymethods]
 impl OpenFile {
+    /// `rename` has the path of the file itself, and the path that it gets after a successful write.
     #[new]
-    fn new(descriptor: RawFd, offset: u64, length: Option<u64>, truncates: bool) -> PyResult<Self> {
-        Ok(Self { file: Arc::new(duplicate(descriptor)?.into()), offset, length, truncates })
+    fn new(descriptor: RawFd, offset: u64, length: Option<u64>, rename: Option<(PathBuf, PathBuf)>) -> PyResult<Self> {
+        let replacement = rename.map(|(temporary, target)| Replacement { temporary, target, process: process::id() });
+        let file = Arc::new(duplicate(descriptor)?.into());
+        Ok(Self { file, offset, length, replacement: Arc::new(Mutex::new(replacement)) })
     }
 
     fn fileno(&self) -> RawFd {

@@ -15,7 +15,7 @@ use pyo3::{
 use ucrpc::{
     Bytes, Code, Status, Streaming,
     raw::{
-        __private::{batches_of_call, expand, poll_attached},
+        __private::{batches_of_call, expand, poll_attached, unattached_message},
         wire::Segments,
     },
     transport::__private::PerProcess,
@@ -61,6 +61,8 @@ struct Reading {
     reader: Option<Waker>,
     /// `close` has dropped messages that were not read.
     is_cut: bool,
+    /// `write_to` has taken the messages.
+    is_written: bool,
 }
 
 impl Reading {
@@ -86,6 +88,7 @@ impl Reading {
     fn poll_attachment(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         ready!(self.poll_ready(cx));
         Poll::Ready(match self.next.take() {
+            Some(Ok(item)) if item.attachment.is_empty() && !item.pieces.is_empty() => Some(Err(unattached_message())),
             Some(item) => Some(item.map(|item| item.attachment.into_bytes())),
             None => self.is_cut.then(|| Err(Status::cancelled("the stream was closed before its end"))),
         })
@@ -209,6 +212,15 @@ impl Receiver {
     /// cancellation, nobody knows which of them are in the file, so the stream fails.
     fn write_to(&self, py: Python<'_>, file: OpenFile) -> PyResult<Op> {
         self.check_process(py)?;
+        let file = file.into_target();
+        let mut state = lock(&self.reading);
+        // A stream that has failed raises its own error again.
+        if std::mem::replace(&mut state.is_written, true) && state.next.is_none() {
+            drop(state);
+            return Err(PyRuntimeError::new_err("the stream has been written to a file already"));
+        }
+        drop(state);
+
         let cancellation = Cancellation::default();
         let (reading, signal) = (self.reading.clone(), cancellation.clone());
 
@@ -273,7 +285,8 @@ impl Receiver {
         }
 
         let mut reading = lock(&self.reading);
-        let Reading { messages, next, reader, is_cut } = std::mem::take(&mut *reading);
+        let Reading { messages, next, reader, is_cut, is_written } = std::mem::take(&mut *reading);
+        reading.is_written = is_written;
         reading.is_cut = is_cut || messages.is_some();
         reading.next = next.filter(Result::is_err);
         drop(reading);

@@ -23,10 +23,10 @@ class Plain(ProbeBase):
         return note
 
     def count(self, note: Note, cx: ucrpc.Context) -> Iterator[Note | File]:
-        """Streams a file between two messages."""
-        yield Note(text="before")
+        """Streams a file between two messages, which are empty unless the metadata has their texts."""
+        yield Note(text=cx.metadata.get("first", ""))
         yield file_of(note)
-        yield Note(text="after")
+        yield Note(text=cx.metadata.get("last", ""))
 
     def sum(self, notes: ucrpc.Requests[Note], cx: ucrpc.Context) -> Note:
         """Writes to the file that the first note names."""

@@ -59,8 +59,9 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "target"
 
 
-def has_all_data(path: Path) -> bool:
-    return path.exists() and path.stat().st_size == len(DATA)
+def have_all_data(folder: Path, count: int = 1) -> bool:
+    """Returns true if so many unfinished replacements have everything."""
+    return sum(it.stat().st_size == len(DATA) for it in folder.glob(".ucrpc-*.part")) == count
 
 
 def test_a_range_is_the_attachment_of_a_call(client: ProbeClient, source: Path) -> None:
@@ -92,8 +93,50 @@ def test_a_path_without_a_range_is_replaced_unless_the_call_fails(client: ProbeC
     assert client.echo(Note(), into=File(target)).written == target.stat().st_size == 0
 
 
+def test_a_replacement_keeps_links_permissions_and_readers(client: ProbeClient, source: Path, target: Path) -> None:
+    target.write_bytes(b"old")
+    target.chmod(0o640)
+    (link := target.with_name("link")).symlink_to(target)
+    with target.open("rb") as reader:
+        client.echo(Note(), attachment=b"newer", into=File(link))
+        assert (reader.read(), target.read_bytes()) == (b"old", b"newer")
+    assert (link.is_symlink(), target.stat().st_mode & 0o777) == (True, 0o640)
+
+    stream = client.count(Note(text=str(source)))
+    stream.write_to(File(target))
+    with pytest.raises(RuntimeError, match="already"):
+        stream.write_to(File(target))
+    assert (target.read_bytes(), list(target.parent.glob(".*"))) == (DATA, [])
+
+
+def test_an_upload_that_is_given_up_cannot_reach_its_retry(client: ProbeClient, source: Path, target: Path) -> None:
+    put: Any = client.channel.bind(file_service.put)
+
+    def first() -> Iterator[File]:
+        yield File(source)
+        until(lambda: have_all_data(target.parent))
+        put(str(target), [File(source, 1, 5)])
+        yield File(source)
+        raise KeyError("the client gives up")
+
+    with pytest.raises(KeyError, match="gives up"):
+        put(str(target), first())
+    until(lambda: not list(target.parent.glob(".*")))
+    assert target.read_bytes() == DATA[1:6]
+
+
+@pytest.mark.parametrize("items", [[b"abc"], ["a path"]])
+def test_data_without_a_file_around_it_is_not_lost(client: ProbeClient, target: Path, items: list[Any]) -> None:
+    target.write_bytes(b"old")
+    put: Any = client.channel.bind(file_service.put)
+    with pytest.raises(ucrpc.FailedPrecondition, match="writes only attachments"):
+        put(str(target), items)
+    assert (target.read_bytes(), list(target.parent.glob(".*"))) == (b"old", [])
+
+
 def test_a_file_is_an_item_of_a_stream_in_both_directions(client: ProbeClient, source: Path, target: Path) -> None:
-    items = list(client.count(Note(text=str(source))).with_attachments())
+    texts = {"first": "before", "last": "after"}
+    items = list(client.count(Note(text=str(source)), metadata=texts).with_attachments())
     assert [note.text for note, _ in items] == ["before", *[""] * (len(items) - 2), "after"]
     assert len(items) > 3 and b"".join(data for _, data in items) == DATA
 
@@ -250,7 +293,7 @@ def test_closing_a_stream_fails_its_write(client: ProbeClient, source: Path, tar
     stream = client.channel.bind(file_service.stall)(str(source))
     with ThreadPoolExecutor() as pool, stream:
         writing = pool.submit(stream.write_to, File(target))
-        until(lambda: has_all_data(target))
+        until(lambda: have_all_data(target.parent))
     with pytest.raises(ucrpc.Cancelled, match="closed before its end"):
         writing.result()
     until(lambda: f"{source} was cancelled" in file_service.events)
@@ -261,7 +304,7 @@ def test_a_cancelled_write_cancels_its_call_on_asyncio(address: str, source: Pat
         async with ucrpc.AsyncChannel(address, timeout=PATIENCE) as channel:
             stream = channel.bind(file_service.stall)(str(source))
             writing = asyncio.create_task(stream.write_to(File(target)))
-            await asyncio.to_thread(until, lambda: has_all_data(target))
+            await asyncio.to_thread(until, lambda: have_all_data(target.parent))
             writing.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await writing
@@ -275,7 +318,7 @@ def test_a_cancelled_write_cancels_its_call_on_asyncio(address: str, source: Pat
 def test_a_cancelled_upload_fails_the_handlers_write(client: ProbeClient, source: Path, target: Path) -> None:
     def blocks() -> Iterator[File]:
         yield File(source)
-        until(lambda: has_all_data(target))
+        until(lambda: have_all_data(target.parent))
         raise KeyError("the client gives up")
 
     put: Any = client.channel.bind(file_service.put)
@@ -299,7 +342,7 @@ def test_a_killed_server_fails_both_directions(transport: str, source: Path, tmp
         put: Any = channel.bind(file_service.put)
         stream = channel.bind(file_service.stall)(str(source))
         calls = [pool.submit(stream.write_to, File(down)), pool.submit(put, str(up), blocks())]
-        until(lambda: has_all_data(down) and has_all_data(up))
+        until(lambda: have_all_data(tmp_path, 2))
         server.process.kill()
         errors = [type(it.exception()) for it in calls]
         is_over.set()
@@ -317,7 +360,7 @@ def test_a_killed_client_fails_the_handlers_write(address: str, source: Path, ta
         ucrpc.Channel(address, timeout=60).bind(file_service.put)(target, blocks())
     """
     with start_script(program, address, str(source), str(target)):
-        until(lambda: has_all_data(target))
+        until(lambda: have_all_data(target.parent))
     until(lambda: f"{target} has failed" in file_service.events)
 
 
@@ -328,7 +371,7 @@ def test_no_descriptor_outlives_its_call(client: ProbeClient, source: Path, spar
         for descriptor in Path("/proc/self/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
                 found.add(descriptor.readlink())
-        return found & {source, sparse, target}
+        return {it for it in found if it.parent == target.parent}
 
     client.echo(Note(text=str(source)), attachment=File(source), into=File(target))
     client.sum([Note(text=str(target)), File(source)])

@@ -99,7 +99,7 @@ class _Call:
         finally:
             self._is_reading = False
 
-    async def read(self, file: _native.OpenFile | None = None) -> Any:
+    async def read(self, file: File | None = None) -> Any:
         """Returns the next message, or with `file` the number of bytes written there. `None` after the end."""
         if self._is_reading:
             raise RuntimeError("another task is reading this stream")
@@ -114,7 +114,7 @@ class _Call:
                     await finish(messages.ready())
                     message = messages.pop()
                 else:
-                    message = await finish(messages.write_to(file))
+                    message = await finish(messages.write_to(for_writing(file)))
             if isinstance(self._state, RpcError):
                 raise self._state
         except RpcError as error:
@@ -232,11 +232,12 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
     async def write_to(self, file: File) -> int:
         """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
 
-        The messages themselves are dropped. If this raises or is cancelled after it has begun, the call is cancelled,
-        and each further read raises. Closing the stream before its end makes this raise `Cancelled`.
+        The messages themselves are dropped, so one with content and no attachment raises `FailedPrecondition`. If this
+        raises or is cancelled after it has begun, the call is cancelled, and each further read raises. Closing the
+        stream before its end makes this raise `Cancelled`.
         """
         try:
-            written: int | None = await self._call.read(for_writing(file))
+            written: int | None = await self._call.read(file)
         except asyncio.CancelledError:
             self._call.fail(Cancelled("the task that wrote the stream to a file was cancelled"))
             raise

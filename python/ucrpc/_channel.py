@@ -91,12 +91,12 @@ class Stream(Answered, Iterator[T_co]):
     def write_to(self, file: File) -> int:
         """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
 
-        The messages themselves are dropped. If this raises after it has begun, the call is cancelled, and each further
-        read raises. Closing the stream before its end makes this raise `Cancelled`.
+        The messages themselves are dropped, so one with content and no attachment raises `FailedPrecondition`. If this
+        raises after it has begun, the call is cancelled, and each further read raises. Closing the stream before its
+        end makes this raise `Cancelled`.
         """
-        target = for_writing(file)
         try:
-            writing = self._messages.write_to(target)
+            writing = self._messages.write_to(for_writing(file))
             with self._reading:
                 written: int = writing.wait()
         except RpcError as error:

@@ -1,5 +1,6 @@
 """A range of a file, as the source or the target of attachments."""
 
+import contextlib
 import fcntl
 import io
 import operator
@@ -18,13 +19,15 @@ class File:
     """`length` bytes of a file from `offset` on, which the library reads or writes on threads of its own.
 
     `file` is a path, a binary file object or a descriptor. A path is opened at each use, and created for writing. The
-    others are duplicated now, so you may close them. A file object is flushed at each use, and its position stays.
+    others are duplicated now, so you may close them. A file object is flushed at each use. Its position is neither
+    used nor moved, so without `offset` the range begins at the file's start.
 
     - As the `attachment` of a call, of `Context.send` or of `Attached`, the range is one block within `max_message`.
     - As an item of a stream, it may have any length. It becomes many empty messages whose attachments are its blocks.
     - As the `into` of a call, or in a stream's `write_to`, it receives at most `length` bytes. A path without `offset`
-      and `length` is the whole file, which then ends after the last byte that has arrived. In all other cases, the rest
-      of the file stays as it is. Nothing is synced to the disk. After an exception, the range's content is arbitrary.
+      and `length` is replaced: the data goes into a new file in its folder, which is renamed over it when all has
+      arrived. In all other cases, the range is written in place, and has arbitrary content after an exception.
+      Nothing is synced to the disk.
 
     Without `length`, a range that is read ends where the file does when the reading begins. A range beyond the end, a
     file that shrinks and a full disk raise an `RpcError` with the cause. A path that cannot be opened raises an
@@ -44,8 +47,8 @@ class File:
     def __repr__(self) -> str:
         return f"File({self._file!r}, offset={self._offset}, length={self._length})"
 
-    def _range_of(self, descriptor: int, truncates: bool = False) -> _native.OpenFile:
-        return _native.OpenFile(descriptor, self._offset or 0, self._length, truncates)
+    def _range_of(self, descriptor: int) -> _native.OpenFile:
+        return _native.OpenFile(descriptor, self._offset or 0, self._length, None)
 
     def _open(self, flags: int) -> _native.OpenFile:
         if self._duplicate is not None:
@@ -56,8 +59,7 @@ class File:
         # Without O_NONBLOCK, opening a named pipe would wait for its other end.
         descriptor = os.open(self._file, flags | os.O_NONBLOCK, 0o666)
         try:
-            is_replaced = bool(flags & os.O_CREAT) and self._offset is None and self._length is None
-            return self._range_of(descriptor, is_replaced and stat.S_ISREG(os.fstat(descriptor).st_mode))
+            return self._range_of(descriptor)
         finally:
             os.close(descriptor)
 
@@ -71,6 +73,10 @@ class File:
         return opened
 
     def _for_writing(self) -> _native.OpenFile:
+        is_whole_path = self._duplicate is None and self._offset is None and self._length is None
+        if is_whole_path and (os.path.isfile(self._file) or not os.path.exists(self._file)):
+            return _replacement_for(self._file)
+
         opened = self._open(os.O_WRONLY | os.O_CREAT)
         flags = fcntl.fcntl(opened, fcntl.F_GETFL)
         if flags & os.O_ACCMODE == os.O_RDONLY:
@@ -78,6 +84,25 @@ class File:
         if flags & os.O_APPEND:
             raise ValueError('a file that appends would ignore the offset: use the mode "wb" or "r+b"')
         return opened
+
+
+def _replacement_for(path: str | os.PathLike[str]) -> _native.OpenFile:
+    """Opens a temporary file that will take the place and the permissions of the one to which `path` leads."""
+    target, mode = os.path.realpath(path), None
+    with contextlib.suppress(FileNotFoundError):
+        # A rename would also replace a file that is protected against writing.
+        os.close(os.open(target, os.O_WRONLY))
+        mode = stat.S_IMODE(os.stat(target).st_mode)
+
+    temporary = os.path.join(os.path.dirname(target), f".ucrpc-{os.urandom(8).hex()}.part")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else 0o600)
+    try:
+        opened = _native.OpenFile(descriptor, 0, None, (temporary, target))
+        if mode is not None:
+            os.fchmod(descriptor, mode & 0o777)
+        return opened
+    finally:
+        os.close(descriptor)
 
 
 def for_writing(file: File) -> _native.OpenFile:

@@ -64,8 +64,8 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
     def write_to(self, file: File) -> Any:
         """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
 
-        An async handler must await the result. The messages themselves are dropped. After an exception or a
-        cancellation, each further read raises.
+        The messages themselves are dropped, so one with content and no attachment raises `FailedPrecondition`. An async
+        handler must await the result. After an exception or a cancellation, each further read raises.
         """
         writing = self._messages.write_to(for_writing(file))
         if _runs_on_loop():

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub(crate) use self::jobs::Job;
-pub use self::jobs::{FileJob, run_file_jobs_with};
+pub use self::jobs::{FileJob, on_file_thread, run_file_jobs_with};
 pub use self::shares::file_bytes_held;
 pub(crate) use self::shares::{Charge, Client};
 use crate::call::CallContext;

@@ -47,7 +47,7 @@ pub(crate) mod attachments;
 mod bursts;
 mod byte_stream;
 mod end_watcher;
-mod files;
+pub(crate) mod files;
 pub(crate) mod message_batch;
 pub(crate) mod messages;
 pub(crate) mod piped;

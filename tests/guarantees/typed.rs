@@ -61,7 +61,11 @@ pub(crate) fn messages<T: Default + 'static>(
 }
 
 /// Takes all messages, and compares them with those of [`messages`]. It waits after the first one, or before a file.
-pub(crate) async fn check<T: 'static>(order: Order, all: Streaming<T>, payload: fn(T) -> Bytes) -> Result<(), Status> {
+pub(crate) async fn check<T: prost::Message + 'static>(
+    order: Order,
+    all: Streaming<T>,
+    payload: fn(T) -> Bytes,
+) -> Result<(), Status> {
     if order.carrier == Carrier::File {
         sleep(order.wait).await;
         let copy = tempfile::tempfile().unwrap();

@@ -186,6 +186,10 @@ fn a_reader_that_would_lose_an_attachment_fails(bed: &Bed) {
     let adapted = Streaming::new(first.chain(FileRange::new(scene.source.clone(), ..).into_stream()));
     assert_fails(scene.client.join(adapted).blocking(), GrpcCode::FailedPrecondition, "with_attachments");
 
+    // The opposite mistake would also leave an empty file.
+    let in_a_field = Streaming::iter([Ok(EchoRequest::default()), Ok(request("data".into()))]);
+    assert_fails(scene.client.join(in_a_field).blocking(), GrpcCode::FailedPrecondition, "writes only attachments");
+
     // A stream of bytes announces no attachments, as brpc and older releases do not.
     let method = ucrpc::raw::call::MethodName::from_static("ucrpc.example.Echo", "List");
     let call = Call::<_, _, EchoResponse>::new(scene.client.caller().clone(), method, range(0, None));

@@ -24,6 +24,15 @@ pub fn run_file_jobs_with(runner: fn(FileJob)) {
     RUNNER.get_or_init(|| runner);
 }
 
+/// Runs other blocking work with files on these threads.
+///
+/// # Errors
+///
+/// Those of `work`.
+pub async fn on_file_thread(work: impl FnOnce() -> Result<(), Status> + Send + 'static) -> Result<(), Status> {
+    Job::run(move |_| work()).await
+}
+
 /// The result of work that has been queued. Dropping it cancels the work, unless that has begun.
 pub(crate) struct Job<T>(oneshot::Receiver<Result<T, Status>>);
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::messages::Streaming;
 use super::source::Beside;
@@ -102,16 +103,25 @@ impl Blocks {
     }
 }
 
-impl<T> Streaming<T> {
+/// The error for a message that [`Streaming::write_to`] would lose. Its sender has probably put the data into it.
+pub fn unattached_message() -> Status {
+    Status::failed_precondition(
+        "a message of the stream has content but no attachment, and `write_to` writes only attachments: \
+         send the data as a file or as attachments, or read this message first",
+    )
+}
+
+impl<T: Message> Streaming<T> {
     /// Writes the attachments of all remaining messages to `file`, one after the other from `offset` on, and returns their length.
-    /// The messages themselves are dropped.
+    /// The messages themselves are dropped, so one with content and no attachment is an error.
     ///
     /// The writes run on ucrpc's threads for files. They neither use nor move the file's position, and do not truncate or sync it.
     ///
     /// # Errors
     ///
     /// The stream's own error, or that of a write: `ResourceExhausted` for a full disk, and otherwise `Internal` with the system's
-    /// reason. `InvalidArgument` if the file is open for appending and does not end at `offset`. Any error cancels the call, and leaves
+    /// reason. `InvalidArgument` if the file is open for appending and does not end at `offset`, and `FailedPrecondition`
+    /// for such a message. Any error cancels the call, and leaves
     /// the file with a part of the data.
     ///
     /// # Cancel safety
@@ -129,6 +139,11 @@ impl<T> Streaming<T> {
                     while end.is_none() && len < WRITE_BYTES && pieces.len() < WRITE_PIECES {
                         let mut beside = Beside::default();
                         match self.poll_beside(&mut beside, cx) {
+                            Poll::Ready(Some(Ok(message)))
+                                if beside.attachment.is_empty() && message.encoded_len() > 0 =>
+                            {
+                                end = Some(Err(unattached_message()));
+                            }
                             Poll::Ready(Some(Ok(_))) => {
                                 len += beside.attachment.len();
                                 pieces.extend(beside.attachment.into_vec());
