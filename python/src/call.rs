@@ -1,6 +1,6 @@
 //! The options of a call, the memory that it lends, and its response.
 
-use std::{mem, pin::pin, task::Poll, time::Duration};
+use std::{mem, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
@@ -91,6 +91,8 @@ pub(crate) struct Prepared<Req, Resp> {
     loans: Loans,
     source_file: Option<Box<OpenFile>>,
     target_file: Option<Box<Target>>,
+    /// The address of a channel that has only one.
+    server: Option<Arc<str>>,
     /// The call uses the caller's arrays or files.
     has_arrays: bool,
 }
@@ -112,8 +114,13 @@ impl<Req, Resp> Prepared<Req, Resp> {
             loans: Loans::default(),
             source_file: None,
             target_file: None,
+            server: None,
             has_arrays: false,
         })
+    }
+
+    pub(crate) fn at(self, server: Option<Arc<str>>) -> Self {
+        Self { server, ..self }
     }
 
     pub(crate) fn with(mut self, options: Option<Options<'_>>) -> PyResult<Self> {
@@ -192,7 +199,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         T: Send + 'static,
         Rest: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let Self { mut call, inherited, trace, mut loans, source_file, target_file, has_arrays } = self;
+        let Self { mut call, inherited, trace, mut loans, source_file, target_file, server, has_arrays } = self;
         let start = move |call: Call<Channel, Req, Resp>| {
             inherited.enter(|| match trace {
                 Some(metadata) => in_trace_of(&metadata, || call.into_future()),
@@ -202,7 +209,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         if !has_arrays {
             let work = async {
                 let (response, rest) = split(watch.guard(pin!(start(call))).await?);
-                Ok(Received::new(rest, response, 0))
+                Ok(Received::new(rest, response, 0, server))
             };
             return Op::new(work).light(true);
         }
@@ -216,7 +223,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
                     }
                     let (mut response, rest) = split(start(call).await?);
                     let landed = loans.land(&mut response).await?;
-                    Ok(Received::new(rest, response, landed))
+                    Ok(Received::new(rest, response, landed, server))
                 });
                 watch.guard(receiving).await
             });
@@ -253,12 +260,14 @@ struct Received<T> {
     landed: usize,
     transport: &'static str,
     attempts: u32,
+    server: Option<Arc<str>>,
 }
 
 impl<T> Received<T> {
-    fn new(body: T, response: RawResponse, landed: usize) -> Self {
+    fn new(body: T, response: RawResponse, landed: usize, only_server: Option<Arc<str>>) -> Self {
         let RawResponse { metadata, attachment, stats, .. } = response;
-        Self { body, metadata, attachment, landed, transport: stats.transport, attempts: stats.attempts }
+        let server = stats.server.or(only_server);
+        Self { body, metadata, attachment, landed, transport: stats.transport, attempts: stats.attempts, server }
     }
 }
 
@@ -271,6 +280,6 @@ impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Received<T> {
         let is_bare = self.metadata.is_empty() && self.attachment.is_empty() && self.landed == 0;
         let parts =
             (!is_bare).then(|| (to_entries(py, &self.metadata), Buffer::of_attachment(self.attachment), self.landed));
-        (self.body, parts, (to_scheme(self.transport), self.attempts)).into_bound_py_any(py)
+        (self.body, parts, (to_scheme(self.transport), self.attempts, self.server.as_deref())).into_bound_py_any(py)
     }
 }

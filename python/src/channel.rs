@@ -1,6 +1,6 @@
 //! A channel, and the four kinds of calls.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc};
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
 use ucrpc::{
@@ -100,6 +100,8 @@ pub(crate) struct Channel {
     inner: ucrpc::Channel,
     places: Places,
     scope: CancelScope,
+    /// The server of calls whose statistics name none, which are those outside a cluster.
+    address: Option<Arc<str>>,
 }
 
 impl Channel {
@@ -111,7 +113,7 @@ impl Channel {
         parent: Option<&Request>,
     ) -> PyResult<Prepared<Req, Resp>> {
         let claim = options.as_ref().and_then(|options| options.claim).or_else(|| parent?.claim());
-        let call = Prepared::new(self.inner.clone(), name, request, parent)?.with(options)?;
+        let call = Prepared::new(self.inner.clone(), name, request, parent)?.at(self.address.clone()).with(options)?;
         Ok(call.sharing(claim.and_then(|claim| self.places.name_claim(claim))))
     }
 }
@@ -125,7 +127,8 @@ impl Channel {
             builder = builder.on(large);
         }
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
-        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone() })
+        let address = settings.addresses.first().map(|address| address.as_str().into());
+        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address })
     }
 
     /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which

@@ -1,13 +1,14 @@
 """What a reply and a channel tell about calls."""
 
 import asyncio
+import contextlib
 import errno
 import pickle
 
 import pytest
 import servers
 from probe_rpc import AsyncProbeClient, Note, ProbeClient
-from support import PATIENCE, listen_address
+from support import PATIENCE, listen_address, until
 
 import ucrpc
 
@@ -37,6 +38,33 @@ def test_replies_and_streams_tell_their_transport(transport: str) -> None:
         ]
         assert [(it.transport, it.attempts) for it in answers] == [(transport, 1)] * 5
         asyncio.run(main())
+
+
+def test_a_reply_names_the_replica_that_has_answered(transport: str) -> None:
+    with (
+        ucrpc.Server(listen_address(transport), servers.Async()) as first,
+        ucrpc.Server(listen_address(transport), servers.Async(), servers.control) as second,
+        ProbeClient([first.address, second.address], timeout=PATIENCE) as client,
+    ):
+        answered: set[str | None] = set()
+
+        def both_have_answered() -> bool:
+            answered.add(client.echo(Note()).server)
+            return len(answered) > 1
+
+        until(both_have_answered)
+        assert answered == {first.address, second.address}
+        assert client.count(Note()).server in answered
+        with ProbeClient(first.address, timeout=PATIENCE) as single:
+            assert single.echo(Note()).server == first.address
+
+        def second_has_answered() -> bool:
+            with contextlib.suppress(ucrpc.Unimplemented):
+                assert client.channel.call("test.Control/seen", b"{}").server == second.address
+                return True
+            return False
+
+        until(second_has_answered)
 
 
 def test_attempts_and_failures_are_counted() -> None:

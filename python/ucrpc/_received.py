@@ -17,8 +17,8 @@ T_co = TypeVar("T_co", covariant=True)
 
 # Metadata, the attachment, and how many of its bytes are in the caller's arrays or file instead.
 Parts: TypeAlias = tuple[_metadata.Entries, _native.Buffer | None, int]
-# The transport that has carried a response, and the number of attempts.
-Route: TypeAlias = tuple[str, int]
+# The transport that has carried a response, the number of attempts, and the server's address.
+Route: TypeAlias = tuple[str, int, str | None]
 # What the native module gives for a call that gets one message.
 Response: TypeAlias = tuple[bytes, Parts | None, Route]
 
@@ -163,6 +163,11 @@ class Answered(Received):
         """How often the request was sent, including retries and hedges. 0 if no server has answered."""
         return 0 if (route := self._get_route()) is None else route[1]
 
+    @property
+    def server(self) -> str | None:
+        """The address of the server that has answered, such as "auto://10.0.0.7:8000". `None` if none has."""
+        return None if (route := self._get_route()) is None else route[2]
+
 
 def _read_only(array: Array) -> Array:
     if _device.in_use and _device.is_on_device(array):
@@ -173,7 +178,7 @@ def _read_only(array: Array) -> Array:
 
 
 class Reply(Answered, Generic[T_co]):
-    """The response to a call: its `message`, what has come with that, and its `transport` and `attempts`.
+    """The response to a call: its `message`, what has come with that, and its `transport`, `attempts` and `server`.
 
     Keeping a reply does not keep the `mmap` or `bytearray` of its `into` from being closed or resized.
     """
