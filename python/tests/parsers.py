@@ -1,8 +1,10 @@
 """What must hold for any bytes that a peer sends. `python parsers.py [OPTION...] FOLDER...` fuzzes that with atheris.
 
 An input is a message of a stream, because that passes through all parsers: JSON, a description, and the arrays.
+The check of Arrow's data gets the same bytes.
 """
 
+import contextlib
 import json
 import sys
 
@@ -36,6 +38,8 @@ def in_pieces(item: bytes) -> bytes | None:
 def is_accepted(item: bytes) -> bool:
     """Fails unless the item is refused as malformed, or its arrays are exactly those that it describes."""
     assert _json.names_at(item.partition(b"\n")[0], {"a", "b.0"}).keys() <= {"a", "b.0"}
+    with contextlib.suppress(ValueError):
+        assert item.startswith(_native.check_arrow(item, len(item)) or b"")
     streamed = in_pieces(item)
     try:
         message, arrays = _json.from_item(_native.Unread(item))
