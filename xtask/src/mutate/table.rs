@@ -66,6 +66,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: SIDE_PROTOCOL,
     },
     Mutation {
+        name: "move-to-a-stalled-socket",
+        file: "transport/proto/src/flows/sides.rs",
+        from: "let has_arrived = matches!(route, Route::Side(_));",
+        to: "let has_arrived = true;",
+        test: "cargo test -p ucrpc-proto --lib -- a_stream_that_was_moving",
+    },
+    Mutation {
         name: "growth-from-the-quota",
         file: "transport/proto/src/window/reserve.rs",
         from: "2 * self.lent.load(Relaxed)",

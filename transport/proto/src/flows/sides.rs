@@ -90,7 +90,7 @@ pub enum Route {
     Unordered,
     /// A stream on the main connection, and the bytes of its large frames.
     Main { large: u64 },
-    /// A stream that waits until the peer has passed a fence on the main connection.
+    /// A stream that waits until the peer has passed a fence on the main connection. It stays there if the side connection stops meanwhile.
     Moving { side: u64, fence: u64 },
     /// A stream on a side connection. If that stops, the stream waits for the peer's confirmation, and returns.
     Side(u64),
@@ -523,7 +523,10 @@ impl<S, T> SideSet<S, T> {
                 Next::Main
             }
             Route::Moving { side, .. } | Route::Side(side) => {
-                let at = self.sides.iter().position(|own| own.number == side && own.outbound != Outbound::Done);
+                // A stream that is still moving has no frames there, so it does not wait for a stopped socket, which may have stalled.
+                let has_arrived = matches!(route, Route::Side(_));
+                let binds = |own: &Side<S>| own.is_open() || (has_arrived && own.outbound != Outbound::Done);
+                let at = self.sides.iter().position(|own| own.number == side && binds(own));
                 *route = at.map_or(Route::MAIN, |_| Route::Side(side));
                 match at {
                     None => Next::Main,

@@ -349,6 +349,22 @@ fn a_stalled_socket_is_blamed_once_and_none_opens_until_it_has_delivered() {
 }
 
 #[test]
+fn a_stream_that_was_moving_to_a_stalled_socket_stays_on_the_main_connection() {
+    let mut pair = Pair::new([&[], &[Step::Call, Step::Fence, Step::Message]], 1, 0);
+    pair.settle();
+    pair.apply(1, Event::Act(0)).unwrap();
+    pair.ends[0].on_side[0].clear();
+    pair.ends[0].set.on_timeout(|_| true);
+
+    // The server's stream begins to move before the client's Stop arrives.
+    for _ in 0..2 {
+        pair.apply(1, Event::Act(0)).unwrap();
+        pair.settle();
+    }
+    assert_eq!(pair.ends[0].handled, [0, 1]);
+}
+
+#[test]
 fn a_slow_handler_gets_no_socket_blamed() {
     let (mut pair, request) = after_timeout();
     pair.ends[1].on_side[0].push_back(request);
