@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use testkit::{
     echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way},
     wait::eventually,
@@ -32,6 +33,7 @@ pub const CASES: &[Case] = cases![
     a_handlers_answer_ends_a_call_with_a_hedge,
     connecting_counts_towards_the_deadline,
     callers_of_a_pool_take_turns,
+    a_call_of_a_pool_keeps_its_turn_while_the_connection_opens,
     every_end_of_a_call_returns_its_connection_and_counts_for_its_server,
 ];
 
@@ -372,6 +374,22 @@ fn callers_of_a_pool_take_turns(bed: &Bed) {
     };
     channel.block_on(all(["a", "b", "c"].into_iter().map(caller), |_, ()| {}));
     assert_eq!(served.into_inner(), ["a", "b", "c"].repeat(20));
+}
+
+/// Nobody polls the first call when the connection opens, so the second one would be quicker.
+fn a_call_of_a_pool_keeps_its_turn_while_the_connection_opens(bed: &Bed) {
+    let (service, seen) = Service::new(Way::Inline);
+    let server = bed.serve(Server::builder().service(EchoServer::new(service)));
+    let channel = bed.channel(&server).connections(ucrpc::ConnectionType::Pooled(1)).connect_lazy().unwrap();
+    let client = EchoClient::new(channel.clone());
+    let mut first = client.echo(EchoRequest { sleep_ms: echo::UNTIL_OPEN, ..EchoRequest::default() }).into_future();
+    assert!((&mut first).now_or_never().is_none());
+    channel.block_on(channel.connected()).unwrap();
+
+    let status = client.echo(EchoRequest::default()).timeout(Duration::from_millis(50)).blocking().unwrap_err();
+    assert_eq!((status.code(), status.stats().unwrap().attempts), (Code::ERPCTIMEDOUT, 0), "{status:?}");
+    seen.gate.send_replace(true);
+    channel.block_on(first).unwrap();
 }
 
 /// Refuses calls that ask for it.

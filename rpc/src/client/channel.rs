@@ -21,7 +21,8 @@ pub enum ConnectionType {
     /// All calls share this many connections to each address. Default: one.
     Shared(usize),
     /// Each call has a connection to itself, with at most this many to each address. Calls wait for one in the order
-    /// in which they came. A waiting call that nobody polls holds up those behind it.
+    /// in which they came. A waiting call that nobody polls holds up those behind it. While a connection opens, later calls may
+    /// pass a stream that waits for it, and in a cluster also any other call.
     Pooled(usize),
 }
 

@@ -240,6 +240,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: FAULTS_ON_CARD,
     },
     Mutation {
+        name: "lost-turn-in-a-pool",
+        file: "rpc/src/client/balance/pick.rs",
+        from: "self.endpoints.is_some() || search.waits_for_upgrade()",
+        to: "self.queue.is_pooled",
+        test: "cargo test --workspace --test rpc -- a_call_of_a_pool_keeps_its_turn",
+    },
+    Mutation {
         name: "shuffled-held-calls",
         file: "rpc/src/client/attempts/schedule.rs",
         from: "self.extended.as_ref().is_some_and(|it| it.is_new) && !self.channel.subchannels.is_pooled",

@@ -83,6 +83,7 @@ impl ChannelInner {
     ) -> Poll<Result<Picked, Status>> {
         self.queue.join(call, cx.waker());
         if self.queue.is_pooled && !self.queue.take_turn(call) {
+            self.subchannels.note_if_late(search);
             return Poll::Pending;
         }
         let found = match &self.endpoints {
@@ -101,8 +102,11 @@ impl ChannelInner {
             Found::Down(status) => Err(status),
             Found::Taken => return Poll::Pending,
             Found::Opening => {
-                // Later calls of a pool may be able to use another connection.
-                self.queue.pass_turn(call);
+                // Later calls of a pool may be able to use another server, or the connection that is too slow for a stream. Otherwise
+                // the call keeps its turn, or the connection would go to whoever is polled first when it opens.
+                if self.endpoints.is_some() || search.waits_for_upgrade() {
+                    self.queue.pass_turn(call);
+                }
                 return Poll::Pending;
             }
         };

@@ -257,6 +257,7 @@ impl Subchannel {
             conn.retired.store(true, Ordering::Release);
         }
         let is_down = matches!(core.state, State::TransientFailure { .. } | State::Shutdown);
+        let is_ready = matches!(core.state, State::Ready(..));
         let current = core.promote_spare();
         drop(core);
         current.inspect(|conn| conn.streams.wake_task());
@@ -267,6 +268,10 @@ impl Subchannel {
             self.notify_discovery();
         }
         waiters.into_iter().for_each(|numbers| self.queue.wake(numbers));
+        if is_ready && self.pool.is_some() {
+            // The call whose turn it is may have asked another subchannel.
+            self.queue.wake_next();
+        }
         if is_down && self.membership.is_none() && !self.queue.is_empty() {
             // Calls that have waited for the last connection to take them have not asked for this news.
             self.queue.wake(..);

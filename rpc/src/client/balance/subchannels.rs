@@ -172,6 +172,13 @@ impl Subchannels {
         Found::Taken
     }
 
+    /// Lets a call that waits for its turn in a pool ask for a connection over TCP, if it has used half of its timeout.
+    pub(crate) fn note_if_late(&self, search: &Search) {
+        if search.is_late {
+            self.to_ask(search).inspect(|subchannel| subchannel.note_late_call());
+        }
+    }
+
     /// `None` if calls have taken all of a pool.
     fn to_ask(&self, search: &Search) -> Option<&Arc<Subchannel>> {
         match &self.pool {
