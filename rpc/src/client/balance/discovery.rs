@@ -126,16 +126,16 @@ impl DiscoveryTask {
         let Some(inner) = self.inner.upgrade() else { return Poll::Ready(()) };
         let Some(endpoints) = &inner.endpoints else { return Poll::Ready(()) };
         let now = Instant::now();
-        if self.events.used.load(Ordering::Relaxed) {
+        let ticks = u32::try_from((now - self.ticked).as_nanos() / TICK.as_nanos()).unwrap_or(u32::MAX);
+        // A tick reads and clears the flag in one step. Otherwise it could erase the only call, which would then wait in vain.
+        if self.events.used.fetch_and(ticks == 0, Ordering::Relaxed) {
             self.awake_until = now + IDLE_TIMEOUT;
         }
         if std::mem::replace(&mut self.is_awake, now < self.awake_until) != self.is_awake {
             self.events.changed.store(true, Ordering::Relaxed);
         }
-        let ticks = u32::try_from((now - self.ticked).as_nanos() / TICK.as_nanos()).unwrap_or(u32::MAX);
         if ticks > 0 {
             self.ticked += TICK * ticks;
-            self.events.used.store(false, Ordering::Relaxed);
             let rotates = self.limit.servers.is_some() && now >= self.next_rotation;
             let is_stale = self.update_limit(&inner) || self.is_unsettled || rotates;
             self.events.changed.fetch_or(is_stale, Ordering::Relaxed);
