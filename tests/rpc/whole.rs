@@ -25,6 +25,10 @@ pub const ON_SOCKETS: &[Case] = cases![a_stream_that_breaks_anywhere_never_looks
 /// The default limit for a message on a stream.
 const LIMIT: usize = 16 << 20;
 
+/// How many connections of one call are cut. A request that has not left takes the next connection, so it would wait until its
+/// timeout if each one ended right after its handshake.
+const CUT_CONNECTIONS: usize = 4;
+
 /// What happens to one call. Everything follows from a seed, so both sides know it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Plan(u64);
@@ -283,17 +287,17 @@ fn number(name: &str) -> Option<u64> {
 /// Connections are cut after any byte, readers stop, producers fail, messages are too long, and both sides pause.
 fn a_stream_that_breaks_anywhere_never_looks_whole(bed: &Bed) {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let first = number("UCRPC_SEED").unwrap_or(now.as_micros() as u64 * 1000);
+    let first = number("UCRPC_SEED").unwrap_or_else(|| testkit::scale::scaled(1, now.as_micros() as u64 * 1000));
     let seen = Seen::default();
     let server = bed.serve(Server::builder().service(EchoServer::new(seen.clone())).interceptor(seen.clone()));
-    let current = Arc::new(Mutex::new(Plan(first)));
+    let current = Arc::new(Mutex::new(std::iter::repeat_n([0; 2], 0)));
     let planned = current.clone();
-    let proxy = Relay::cutting(server.address(), move |_| planned.lock().unwrap().cut());
+    let proxy = Relay::cutting(server.address(), move |_| planned.lock().unwrap().next().unwrap_or([u64::MAX; 2]));
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
     for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(testkit::scale::scaled(100, 300))).map(Plan) {
         let tell = Tell(plan);
-        *current.lock().unwrap() = plan;
+        *current.lock().unwrap() = std::iter::repeat_n(plan.cut(), CUT_CONNECTIONS);
         let channel = bed.channel_to(&proxy.address().parse().unwrap()).retry(never.clone()).connect_lazy().unwrap();
         let call = [upload, download, converse][plan.pick(0, 3) as usize];
         call(&EchoClient::new(channel), plan, &seen);
