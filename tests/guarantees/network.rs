@@ -26,6 +26,7 @@ pub(crate) struct Network {
 struct Pair {
     /// `None` until its first bytes have come.
     is_side: Option<bool>,
+    opened: Duration,
     has_call: bool,
     is_stalled: bool,
     /// To the server, and to the client.
@@ -39,6 +40,7 @@ struct Way {
     delay: Duration,
     /// Each with the time when it is due. An empty one is the end of the stream.
     packets: VecDeque<(Duration, Vec<u8>)>,
+    has_delivered: bool,
     has_ended: bool,
 }
 
@@ -94,6 +96,12 @@ impl Network {
         self.pairs.iter().any(|pair| pair.is_stalled)
     }
 
+    /// Returns true if a connection has been open for longer than any delay, and its server has got no byte yet.
+    pub(crate) fn has_unused(&self) -> bool {
+        let is_old = |pair: &Pair| clock::now() > pair.opened + Duration::from_millis(100);
+        self.pairs.iter().any(|pair| is_old(pair) && !pair.ways[0].has_delivered)
+    }
+
     pub(crate) fn cut_stalled(&mut self) {
         self.pairs.retain(|pair| !pair.is_stalled);
     }
@@ -107,7 +115,14 @@ impl Network {
             let sockets = [client, TcpStream::connect(("127.0.0.1", self.server)).unwrap()];
             sockets.iter().for_each(|socket| socket.set_nonblocking(true).unwrap());
             let way = || Way { delay: Duration::from_micros(100 << fastrand::u32(..7)), ..Way::default() };
-            self.pairs.push(Pair { is_side: None, has_call: false, is_stalled: false, ways: [way(), way()], sockets });
+            self.pairs.push(Pair {
+                is_side: None,
+                opened: clock::now(),
+                has_call: false,
+                is_stalled: false,
+                ways: [way(), way()],
+                sockets,
+            });
             return Duration::ZERO;
         }
 
@@ -159,6 +174,7 @@ impl Way {
         if bytes.is_empty() {
             _ = to.shutdown(Shutdown::Write);
         }
+        self.has_delivered = true;
         match to.write(bytes) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Duration::MAX,
             Ok(written) if written < bytes.len() => drop(bytes.drain(..written)),

@@ -256,6 +256,10 @@ impl Script {
                 note(Harm::Stop, GRACE + RECOVERY);
                 if act == Act::Kill {
                     note(Harm::Break, RECOVERY);
+                } else if !world.settings.has_handshake && network.has_unused() {
+                    // A stopping server closes such a connection at once. Behind a proxy, that fails a first request which is under
+                    // way, as the documentation of `serve_until` says.
+                    note(Harm::Break, SLACK);
                 }
                 network.server = world.restart(act == Act::Restart);
             }
