@@ -121,8 +121,7 @@ impl<T: Message> Streaming<T> {
     ///
     /// The stream's own error, or that of a write: `ResourceExhausted` for a full disk, and otherwise `Internal` with the system's
     /// reason. `InvalidArgument` if the file is open for appending and does not end at `offset`, and `FailedPrecondition`
-    /// for such a message. Any error cancels the call, and leaves
-    /// the file with a part of the data.
+    /// for a message that would be lost. Any error cancels the call, and leaves the file with a part of the data.
     ///
     /// # Cancel safety
     ///
