@@ -1,4 +1,4 @@
-//! Dispatchers beside the default ones: those of hosts, and those with room for messages above the default quota.
+//! Additional dispatchers: those that a Python thread runs itself, and those with room for messages above the default quota.
 
 use std::{
     process,

@@ -145,7 +145,7 @@ impl Sender {
         Ok(self.send_each(copies(&buffers, as_batches)?, replies))
     }
 
-    /// Does the same for the pieces of `unread`, without a copy.
+    /// Sends each piece of `unread` as a message, without a copy.
     fn forward(&self, unread: &Unread, replies: Option<&Receiver>) -> Op {
         self.send_each(lock(&unread.0).split_to(usize::MAX).into_iter(), replies)
     }

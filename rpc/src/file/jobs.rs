@@ -9,7 +9,7 @@ use ucrpc_transport::__private::{BlockingPool, PerProcess};
 
 use crate::Status;
 
-/// So many requests keep an SSD busy.
+/// Each thread has one read or write in progress, and an SSD needs about this many to reach its full rate.
 const THREADS: usize = 16;
 
 static POOL: PerProcess<BlockingPool> = PerProcess::new(|| BlockingPool::lasting("ucrpc-file", THREADS));

@@ -34,7 +34,7 @@ pub fn file_bytes_held() -> u64 {
     SHARES.get().held.load(Relaxed)
 }
 
-/// Returns true if one of so many `clients`, which holds `own` of `all` bytes, may take `len` more.
+/// Returns true if a client that holds `own` bytes may take `len` more. `clients` is the number of clients, and `all` is what they hold together.
 fn may_take(len: u64, own: u64, all: u64, clients: usize) -> bool {
     // A lone client leaves room for the next one.
     let share = TOTAL / clients.max(2) as u64;

@@ -82,7 +82,7 @@ impl<T: 'static> Streaming<T> {
     }
 }
 
-/// What a queued item has beside its message.
+/// The part of a queued item that is not encoded in its message.
 #[derive(Debug)]
 pub enum Extra<T> {
     /// Its attachment, which may be empty.
@@ -91,7 +91,7 @@ pub enum Extra<T> {
     Instead(Streaming<T>),
 }
 
-/// Asks `split` what each item has beside its message. If they come from a channel, those that have anything need [`send_queued`].
+/// Calls `split` on each item, and sends the [`Extra`] that it returns. A channel's sender must use [`send_queued`] for an item that has one.
 pub fn expand<T: 'static>(items: Streaming<T>, split: fn(&mut T) -> Extra<T>) -> Streaming<T> {
     let mut instead = None::<Streaming<T>>;
     items.adapt_queued(move |items, beside, cx| {

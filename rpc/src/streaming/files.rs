@@ -16,13 +16,13 @@ use super::source::Beside;
 use crate::Status;
 use crate::file::{Charge, Client, FileRange, Job, disk};
 
-/// The bytes of a file in one message.
+/// The bytes of a file in one message. The default window holds four blocks, so reading, sending and writing overlap.
 const BLOCK: u64 = 512 << 10;
 
 /// The most blocks that one stream reads at once, however large its window is.
 const READS: usize = 16;
 
-/// While one write runs, the next one collects up to so many bytes, or so many pieces.
+/// The limits of the batch that collects while a write runs. Short pieces can keep larger buffers alive, so their number is limited too.
 const WRITE_BYTES: usize = 4 << 20;
 const WRITE_PIECES: usize = 256;
 
