@@ -177,7 +177,9 @@ fn check_message(metadata: &[u8]) -> Checked<usize> {
 
 /// Returns the first message if the stream has exactly two, which for a valid one are a schema and a batch.
 fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
-    let (mut rest, mut messages, mut first) = (stream, 0, None);
+    let mut rest = stream;
+    let mut messages = 0;
+    let mut first = None;
     while !rest.is_empty() {
         let (len, after) = rest.strip_prefix(&CONTINUATION).and_then(<[u8]>::split_first_chunk).ok_or(BROKEN)?;
         let (metadata, after) = after.split_at_checked(u32::from_le_bytes(*len) as usize).ok_or(BROKEN)?;

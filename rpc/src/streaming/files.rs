@@ -132,7 +132,10 @@ impl<T: Message> Streaming<T> {
             let file = file?;
             let checked = file.clone();
             let mut writing = Some(Job::run(move |_| disk::check_offset(&checked, offset)));
-            let (mut pieces, mut len, mut written, mut end) = (Vec::new(), 0, 0, None);
+            let mut pieces = Vec::new();
+            let mut len = 0;
+            let mut written = 0;
+            let mut end = None;
             poll_fn(|cx| {
                 loop {
                     while end.is_none() && len < WRITE_BYTES && pieces.len() < WRITE_PIECES {
@@ -158,7 +161,9 @@ impl<T: Message> Streaming<T> {
                     if len == 0 {
                         return end.take().map_or(Poll::Pending, |end| Poll::Ready(end.map(|()| written)));
                     }
-                    let (file, pieces, at) = (file.clone(), std::mem::take(&mut pieces), offset + written);
+                    let file = file.clone();
+                    let pieces = std::mem::take(&mut pieces);
+                    let at = offset + written;
                     writing = Some(Job::run(move |is_wanted| disk::write(&file, pieces, at, is_wanted)));
                     written += std::mem::take(&mut len) as u64;
                 }

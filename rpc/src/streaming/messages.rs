@@ -212,7 +212,9 @@ impl<T> Streaming<T> {
     where
         T: 'static,
     {
-        let (response, late, batches) = (self.response.take(), self.late.take(), self.batches.take());
+        let response = self.response.take();
+        let late = self.late.take();
+        let batches = self.batches.take();
         Streaming { response, late, batches, ..Streaming::attaching(move |beside, cx| next(&mut self, beside, cx)) }
     }
 

@@ -82,7 +82,9 @@ mod tests {
         let (mut writer, mut reader) = pair(StreamConfig::default().typed());
         assert!(writer.may_attach() && !reader.may_attach());
         for _ in 0..2000 {
-            let (len, attached, max_frame) = (random.usize(..35), random.usize(1..90), random.usize(1..100));
+            let len = random.usize(..35);
+            let attached = random.usize(1..90);
+            let max_frame = random.usize(1..100);
             let whole = Bytes::from_iter((0..len + attached).map(|_| random.u8(..)));
             let cut = random.usize(..=whole.len());
             let frames = writer.write(vec![whole.slice(..cut), whole.slice(cut..)].into()).unwrap();
