@@ -2,6 +2,7 @@
 //!
 //! Before UCX 1.19, the same cases test UCX's rendezvous. The card fails a case that uses a dead key.
 
+mod lone;
 mod passing;
 mod server;
 
@@ -27,6 +28,9 @@ use crate::{
 const KIB: usize = 1 << 10;
 const BLOCK: Range<usize> = 0..64 * KIB;
 
+/// The length of the shortest block.
+const SHORTEST: usize = 16 * KIB;
+
 /// No deadline may end a handler whose cancellation was lost.
 const NEVER: Duration = Duration::from_secs(3600);
 
@@ -38,12 +42,14 @@ const GATHER: &str = "handlers_may_wait_for_more_blocks_than_a_connection_sends_
 const SIDES: &str = "a_side_connection_opens_only_when_either_end_needs_it";
 const ABANDONED: &str = "a_peer_that_resumes_after_the_close_reads_no_reused_memory";
 const UNREGISTERED: &str = "a_target_that_cannot_be_registered_gets_its_bytes";
+const LONE: &str = "lone_blocks_go_eagerly_and_keep_their_place_among_those_that_are_read";
+const CHOSEN: &str = "a_threshold_of_the_program_holds_for_lone_blocks";
 const SEEDED: &str = "every_byte_is_right_with_seed_";
 
 pub fn trials() -> Vec<Trial> {
     let names = (0..scaled(6, 30))
         .map(|seed| format!("{SEEDED}{seed}"))
-        .chain([PAUSED, CONGESTED, GATHER, SIDES, ABANDONED, UNREGISTERED].map(String::from));
+        .chain([PAUSED, CONGESTED, GATHER, SIDES, ABANDONED, UNREGISTERED, LONE, CHOSEN].map(String::from));
     let passing = child::trial(format!("blocks/{PASSING}"), &[("CARD_DELAY_NS", "10000000")]);
     let queue = child::trial(format!("blocks/{QUEUE}"), &[("CARD_DELAY_NS", "4000000")]);
     names
@@ -66,6 +72,8 @@ pub async fn run(name: &str) {
         GATHER => gather().await,
         ABANDONED => abandon().await,
         UNREGISTERED => receive_unregistered().await,
+        LONE => lone::mix_with_reads().await,
+        CHOSEN => lone::read_with_a_chosen_threshold().await,
         "serve" => server::serve().await,
         "victim" => call_until_killed().await,
         _ => draw(name.strip_prefix(SEEDED).and_then(|seed| seed.parse().ok()).expect("a case")).await,
@@ -194,7 +202,7 @@ async fn abandon() {
 
 /// The region is beyond the limit on locked memory, and the pool has no buffer to copy through.
 async fn receive_unregistered() {
-    let mut server = Peer::start("blocks", "serve");
+    let mut server = Peer::start_with("blocks", "serve", &[("READ_LONE_BLOCKS", "1")]);
     let on =
         Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().send_quota(0))).expect("a dispatcher");
     let client = connect(Channel::builder(server.read_address()).on(&on)).await;
@@ -224,7 +232,7 @@ async fn make_calls(client: EchoClient, mut random: Rng, calls: usize) {
             content = if random.u8(..4) == 0 { CONTENT.clone() } else { in_new_region(&CONTENT).await };
         }
 
-        let len = [1, 16 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, 300 * KIB][random.usize(..7)] - 1
+        let len = [1, 16 * KIB, 32 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, 300 * KIB][random.usize(..8)] - 1
             + random.usize(..3);
         let start = random.usize(..CONTENT.len() - len);
         let block = start..start + len;
@@ -282,6 +290,7 @@ async fn draw(seed: u64) {
     }
 
     make_calls_at_once(&client, &mut random, 8, 20).await;
+    make_calls_at_once(&client, &mut random, 1, 60).await;
     until("all handlers are cancelled", || ask(&mut server, "staying") == 0).await;
     assert_eq!(ask(&mut server, "wrong blocks"), 0);
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));

@@ -1,4 +1,4 @@
-//! What one call costs over verbs, by size and kind of memory. These are counts, so they hold on a busy machine.
+//! What one call at a time costs over verbs, by size and kind of memory. These are counts, so they hold on a busy machine.
 //!
 //! The table has today's costs. A change that lowers one must lower it here too, and then it cannot come back unnoticed.
 
@@ -76,7 +76,8 @@ const TABLE: &[Row] = &[
     Row { shape: Heap,     len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Heap,     len: 4 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Heap,     len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 1, fetches: 1 },
-    Row { shape: Region,   len: 16 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+    Row { shape: Region,   len: 16 * KIB, trips: 2..=2,   sends: 4,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 },
+    Row { shape: Region,   len: 36 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: MIB / 4,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Region,   len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
     Row { shape: Pages,    len: 12 * KIB, trips: 2..=2,   sends: 3,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 },
@@ -85,13 +86,14 @@ const TABLE: &[Row] = &[
     Row { shape: Field,    len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=4,     copies: 1..=1, registrations: 0, fetches: 1 },
     Row { shape: Field,    len: MIB,      trips: 8..=10,  sends: 7,   reads: 3..=12,    copies: 1..=1, registrations: 0, fetches: 3 },
     Row { shape: Download, len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 2..=2, registrations: 0, fetches: 0 },
+    Row { shape: Download, len: 32 * KIB, trips: 2..=2,   sends: 5,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 },
     Row { shape: Download, len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
 ];
 
 /// UCX 1.13 gets no rendezvous below 64 KiB, because it would register the target.
 #[rustfmt::skip]
-const EAGER_16_KIB: Row =
-    Row { shape: Region,   len: 16 * KIB, trips: 2..=2,   sends: 4,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 };
+const EAGER_36_KIB: Row =
+    Row { shape: Region,   len: 36 * KIB, trips: 2..=2,   sends: 6,   reads: 0..=0,     copies: 3..=3, registrations: 0, fetches: 0 };
 
 /// The case that streams a file.
 const FILE: &str = "blocks_of_a_file";
@@ -174,7 +176,7 @@ fn check(row: &Row, calls: &[Cost]) {
     assert!(row.trips.contains(&sorted(|cost| cost.trips)[0]), "trips: {calls:?}");
     // The receipt for a direct read of a request leaves with its response. Only a long one is split, over the card's two queue pairs.
     let longest = if store::ucx_version() >= (1, 20, 0) { 256 * KIB } else { 128 * KIB };
-    let is_direct = store::reads_directly() && (16 * KIB..=longest).contains(&row.len);
+    let is_direct = store::reads_directly() && row.fetches > 0 && row.len <= longest;
     let saved = u64::from(is_direct && !matches!(row.shape, Download));
     assert_eq!(median(|cost| cost.sends), row.sends - saved, "sends: {calls:?}");
     assert!(!is_direct || median(|cost| cost.reads) == row.len.div_ceil(128 * KIB) as u64, "reads: {calls:?}");
@@ -227,7 +229,7 @@ pub async fn run(name: &str) {
     let (server, client) = store::start(&[], PATIENCE / 2).await;
     assert!(store::path(&client).contains(card_lane()), "{}", store::path(&client));
 
-    let row = if row.len == 16 * KIB && ucx_pins_targets() { &EAGER_16_KIB } else { row };
+    let row = if row.len == 36 * KIB && ucx_pins_targets() { &EAGER_36_KIB } else { row };
     let payload = payload(row).await;
     if let Download = row.shape {
         client.echo(request(KEEP)).attachment(payload.clone()).await.expect("a call");

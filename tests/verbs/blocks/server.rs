@@ -101,6 +101,7 @@ pub async fn serve() {
     }
     let connection =
         if std::env::var_os("NARROW").is_some() { super::narrow() } else { store::connection(PATIENCE / 2) };
+    let connection = connection.rendezvous_from(std::env::var_os("READ_LONE_BLOCKS").map(|_| super::SHORTEST as u64));
     let server = server.transport(ListenConfig::default().connection(connection));
     let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
 

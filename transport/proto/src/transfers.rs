@@ -14,7 +14,7 @@ mod tests;
 
 pub use self::{
     inbound::{Inbound, ReadLimits, Stage, TransferId},
-    outbound::{Anchor, End, JOINED, Kept, MAX_SENDS, Outbound, SMALL, Shape, Unread, Way},
+    outbound::{Anchor, End, JOINED, Kept, LONE, MAX_SENDS, Outbound, SMALL, Shape, Thresholds, Unread, Way},
     pacing::{Pacing, Progress, Source, Verdict, Window},
     resources::Resources,
 };

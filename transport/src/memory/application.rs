@@ -52,8 +52,8 @@ use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion, proto::f
 /// that fails, transfers are copied. Clones share the same memory, and any thread may use them. Whoever drops the last clone or
 /// buffer deregisters and frees the memory, and waits for a registration that is under way.
 ///
-/// A transfer between two registered regions needs no further registration and no copy. The exception is a body below [the
-/// rendezvous threshold](crate::ConnectionConfig::rendezvous_from), which always passes through UCX's own buffers.
+/// A transfer between two registered regions needs no further registration and no copy. The exception is a body that [is sent
+/// eagerly](crate::ConnectionConfig::rendezvous_from), which always passes through UCX's own buffers.
 ///
 /// After a registration has failed, ucrpc logs a warning, and a transfer starts another attempt at most every 30 s. Regions share
 /// their part of the limit on locked memory with the pool, and take precedence over the pool's idle buffers.

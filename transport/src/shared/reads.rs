@@ -85,7 +85,7 @@ impl CardReads {
         self.is_awaited.store(true, Relaxed);
     }
 
-    /// Returns true if the frame's body stays here until the peer reads it.
+    /// Returns true if the frame's body stays here until the peer reads it, unless it is a lone block.
     #[inline]
     pub fn counts(&self, frame: &Frame) -> bool {
         frame.body.len() >= self.rendezvous_from

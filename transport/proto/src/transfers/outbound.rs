@@ -18,6 +18,9 @@ pub const SMALL: u64 = 8 << 10;
 /// A list up to this size, bytes, is joined whole, because that costs less than several rendezvous.
 pub const JOINED: usize = 256 << 10;
 
+/// Over RDMA, a lone block up to this size, bytes, is copied in less time than the two further trips of a read would take.
+pub const LONE: u64 = 32 << 10;
+
 const _: () = assert!(MAX_SENDS <= MAX_UNCONFIRMED);
 
 /// The lengths of a frame, and the number of its body's pieces.
@@ -26,6 +29,15 @@ pub struct Shape {
     pub head: usize,
     pub body: u64,
     pub pieces: usize,
+}
+
+/// The lengths that decide whether a body is sent eagerly, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Thresholds {
+    /// A body of at least this length is a *block*, which the peer reads.
+    pub rendezvous_from: u64,
+    /// A block of at most this length is sent eagerly if the connection has one block at a time.
+    pub longest_lone: u64,
 }
 
 /// How the body of a frame travels, or its head if it has no body.
@@ -88,7 +100,11 @@ enum Direct<M> {
 }
 
 pub struct Outbound<R: Resources> {
-    pub rendezvous_from: u64,
+    thresholds: Thresholds,
+    /// No message has arrived since the last block was sent. An eager block has no record, so only this shows that it is under way.
+    is_unanswered: bool,
+    /// The last block found no other one under way. The first block of a batch finds none either, but follows one that did.
+    was_alone: bool,
     direct: Direct<R::Exposed>,
     /// Oldest first, and the sum of their lengths.
     records: VecDeque<Record<R>>,
@@ -98,9 +114,15 @@ pub struct Outbound<R: Resources> {
 }
 
 impl<R: Resources> Outbound<R> {
-    pub fn new(rendezvous_from: u64, may_expose: bool) -> Self {
+    pub fn new(thresholds: Thresholds, may_expose: bool) -> Self {
         let direct = if may_expose { Direct::Possible } else { Direct::Impossible };
-        Self { rendezvous_from, direct, records: VecDeque::new(), bytes: 0, messages: 0 }
+        let records = VecDeque::new();
+        Self { thresholds, is_unanswered: false, was_alone: true, direct, records, bytes: 0, messages: 0 }
+    }
+
+    /// No longer body is sent eagerly.
+    pub fn longest_eager(&self) -> u64 {
+        self.thresholds.rendezvous_from.max(self.thresholds.longest_lone)
     }
 
     #[inline]
@@ -119,7 +141,9 @@ impl<R: Resources> Outbound<R> {
         if head as u64 + body <= SMALL {
             return Way::Copied;
         }
-        if self.rendezvous_from > if body == 0 { head as u64 } else { body } {
+        let Thresholds { rendezvous_from, longest_lone } = self.thresholds;
+        let is_short = rendezvous_from > if body == 0 { head as u64 } else { body };
+        if is_short || ((1..=longest_lone).contains(&body) && self.was_alone && !self.has_block()) {
             return Way::Eager;
         }
 
@@ -128,6 +152,27 @@ impl<R: Resources> Outbound<R> {
             _ if pieces > 1 && body > JOINED as u64 => Way::Parts,
             _ => Way::Rendezvous,
         }
+    }
+
+    /// Returns true if a block is under way.
+    #[inline]
+    fn has_block(&self) -> bool {
+        self.is_unanswered || !self.records.is_empty()
+    }
+
+    /// Notes a frame whose [way](Self::way) has just been chosen.
+    #[inline]
+    pub fn on_frame(&mut self, Shape { body, .. }: Shape) {
+        if body >= self.thresholds.rendezvous_from {
+            self.was_alone = !self.has_block();
+            self.is_unanswered = true;
+        }
+    }
+
+    /// Notes that a message of the peer has arrived.
+    #[inline]
+    pub fn on_heard(&mut self) {
+        self.is_unanswered = false;
     }
 
     /// Returns an anchor to send, before the first rendezvous whose body of `len` bytes could have been read directly.

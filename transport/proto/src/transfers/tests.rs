@@ -91,7 +91,9 @@ impl Side {
     fn new(random: &mut Rng, pacing: Option<Pacing>, inbox: &Wire, outbox: &Wire) -> Self {
         let direct = [None, Some(128 << 10), Some(256 << 10)][random.usize(..3)];
         let limits = ReadLimits { fetches: random.u32(1..64), reads: random.u32(1..64), direct };
-        let outbound = Outbound::new([16 * KIB, 64 * KIB][random.usize(..2)], random.u8(..4) > 0);
+        let rendezvous_from = [16 * KIB, 64 * KIB][random.usize(..2)];
+        let thresholds = Thresholds { rendezvous_from, longest_lone: [0, LONE][random.usize(..2)] };
+        let outbound = Outbound::new(thresholds, random.u8(..4) > 0);
         Self {
             transfers: Transfers { outbound, inbound: Inbound::new(limits) },
             limits,
@@ -149,7 +151,9 @@ impl Side {
         self.progress.taken += len;
 
         let shape = Shape { head: 40, body: len, pieces: random.usize(1..3) };
-        let end = match self.transfers.outbound.way(shape, || random.u8(..8) > 0) {
+        let way = self.transfers.outbound.way(shape, || random.u8(..8) > 0);
+        self.transfers.outbound.on_frame(shape);
+        let end = match way {
             Way::Copied | Way::Eager => return self.say(Message::Whole(seq)),
             Way::Direct => End::Receipt(seq),
             Way::Rendezvous => End::Sent(seq.into()),
@@ -173,6 +177,7 @@ impl Side {
 
     fn receive(&mut self, random: &mut Rng) {
         let Some(message) = self.inbox.borrow_mut().pop_front() else { return };
+        self.transfers.outbound.on_heard();
         match message {
             Message::Whole(seq) => self.deliver(seq, 0),
             Message::Anchor => {
@@ -358,9 +363,47 @@ fn a_peer_may_announce_only_what_it_was_offered() {
     }
 }
 
+const OVER_RDMA: Thresholds = Thresholds { rendezvous_from: 16 * KIB, longest_lone: LONE };
+
+/// Sends batches of blocks, each after the answers to the last one. Returns how many blocks of each batch went eagerly.
+fn eager_blocks<const N: usize>(thresholds: Thresholds, body: u64, batches: [u64; N]) -> [usize; N] {
+    let mut outbound = Outbound::<Side>::new(thresholds, false);
+    let shape = Shape { head: 40, body, pieces: 1 };
+    batches.map(|blocks| {
+        for token in 0..blocks {
+            let way = outbound.way(shape, || false);
+            outbound.on_frame(shape);
+            if way != Way::Eager {
+                outbound.announce(End::Sent(token), body, Kept::ByUcx);
+            }
+        }
+        outbound.on_heard();
+        (0..blocks).filter(|token| outbound.release(End::Sent(*token)).is_none()).count()
+    })
+}
+
+#[test]
+fn a_block_goes_eagerly_only_while_blocks_come_one_at_a_time() {
+    for body in [16 * KIB, LONE] {
+        assert_eq!(eager_blocks(OVER_RDMA, body, [1, 1, 32, 32, 2, 1, 1, 1]), [1, 1, 1, 0, 0, 0, 1, 1]);
+    }
+    assert_eq!(eager_blocks(OVER_RDMA, 16 * KIB - 1, [1, 32]), [1, 32]);
+    assert_eq!(eager_blocks(OVER_RDMA, LONE + 1, [1, 1]), [0, 0]);
+    assert_eq!(eager_blocks(Thresholds { longest_lone: 0, ..OVER_RDMA }, 16 * KIB, [1, 1]), [0, 0]);
+}
+
+#[test]
+fn an_unread_block_keeps_later_ones_from_going_eagerly_whatever_arrives() {
+    let mut outbound = Outbound::<Side>::new(OVER_RDMA, false);
+    outbound.on_frame(Shape { head: 40, body: 64 * KIB, pieces: 1 });
+    outbound.announce(End::Sent(0), 64 * KIB, Kept::ByUcx);
+    outbound.on_heard();
+    assert_eq!(outbound.way(Shape { head: 40, body: 16 * KIB, pieces: 1 }, || false), Way::Rendezvous);
+}
+
 #[test]
 fn a_peer_may_offer_only_once_and_after_our_anchor() {
-    let mut outbound = Outbound::<Side>::new(16 * KIB, true);
+    let mut outbound = Outbound::<Side>::new(OVER_RDMA, true);
     assert!(outbound.on_offer(u32::MAX).is_err());
     assert!(outbound.ask_for_direct(64 * KIB).is_some());
 

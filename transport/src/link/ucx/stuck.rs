@@ -95,7 +95,7 @@ impl UcxLink {
 
     /// Asking the card costs a request, so that waits until a report is due.
     fn sampler<'a>(&self, io: &'a mut Io) -> impl FnOnce() -> Sample + use<'a> {
-        let eager = self.transfers.outbound.rendezvous_from.min(self.numbering.proto.in_flight_bytes());
+        let eager = self.transfers.outbound.longest_eager().min(self.numbering.proto.in_flight_bytes());
         let longest = eager.max(self.longest_read as u64);
         let reads = self.transfers.inbound.ended();
         let ep = self.ep;
