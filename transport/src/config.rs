@@ -18,6 +18,9 @@ pub enum WaitPolicy {
     /// the peer needs, it sleeps at once and only tries now and then. While an RDMA card moves its bytes, it spins for
     /// up to 100 us longer. While calls follow each other closely, it also tries eight times its `spin` now and then, to outlast a
     /// peer's slow wake-up. A `spin` of zero turns both off.
+    ///
+    /// It does not spin while the process has more dispatchers awake than half of its cores. That rule leaves out dispatchers that
+    /// are [pinned](DispatcherConfig::pin), that run on a thread of the program, or that have the policy `Event`. One may always spin.
     Adaptive {
         /// How long to spin. At most 4 s.
         spin: Duration,
@@ -248,7 +251,8 @@ pub struct ConnectionConfig {
     /// transport.
     ///
     /// The defaults are 16 KiB for RDMA, 32 KiB for `cma`, `xpmem` and `knem`, and 256 KiB for other shared memory and
-    /// for TCP.
+    /// for TCP. Over RDMA, the default also sends a body of up to 32 KiB eagerly while the connection has only one such body at a time.
+    /// A threshold that you set has no such exception.
     pub rendezvous_from: Option<u64>,
     /// Encrypts the socket, and checks the peer's certificate. `shm://` and `ucx+cm://` cannot have it. With `byte_stream`,
     /// both sides must use ucrpc. Default: none.

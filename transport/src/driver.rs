@@ -10,6 +10,7 @@ pub(crate) mod borrow;
 mod close;
 mod conn;
 mod core;
+mod cores;
 pub(crate) mod current;
 pub(crate) mod curve;
 pub(crate) mod dial;
