@@ -3,13 +3,8 @@
 pub(crate) mod arriving;
 pub(crate) mod headers;
 
-use std::pin::pin;
-
 use bytes::Bytes;
-use futures_util::future::{Either, select};
-use tokio::sync::oneshot;
 use ucrpc_rpc::{Status, call::ResponseParts, server::Calls};
-use ucrpc_transport::Dispatcher;
 
 /// Messages and headers up to this length do not count towards the server's limits while they travel. The number of streams limits them.
 const SHORT: usize = 4 << 10;
@@ -18,25 +13,6 @@ const SHORT: usize = 4 << 10;
 pub(crate) fn names(path: &str) -> Option<(&str, &str)> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     (!service.is_empty() && !method.is_empty() && !method.contains('/')).then_some((service, method))
-}
-
-/// Runs `work` on a dispatcher. Dropping the future drops the work.
-pub(crate) async fn on<T: Send + 'static>(
-    dispatcher: &Dispatcher,
-    work: impl Future<Output = Result<T, Status>> + Send + 'static,
-) -> Result<T, Status> {
-    if dispatcher.is_current() {
-        return work.await;
-    }
-    let (mut give, take) = oneshot::channel();
-    dispatcher.spawn_task(move || async move {
-        let result = match select(pin!(give.closed()), pin!(work)).await {
-            Either::Left(_) => return,
-            Either::Right((result, _)) => result,
-        };
-        let _ = give.send(result);
-    });
-    take.await.unwrap_or_else(|_| Err(Status::internal("the server dropped the request")))
 }
 
 /// Makes a response of `len` bytes count as unread until its `last` piece is dropped.

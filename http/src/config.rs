@@ -230,7 +230,7 @@ impl Http {
     /// |---|---|
     /// | A request in JSON | It may be as large as `Http::max_json`, 1 MiB by default, and nested 60 levels deep. It may also nest only 100 messages, so a `Struct` can have 33 levels. |
     /// | Its response | The message may be 16 times as large as `max_json`. It counts against `max_running_bytes` until it is converted, and its JSON counts until the client has read it. |
-    /// | Conversions | Messages above 32 KiB are converted one at a time on a thread of their own, so health checks do not wait. |
+    /// | Conversions | They run on the call's dispatcher. A concurrent server converts messages above 32 KiB on its workers, at most one for each core. Health checks on a connection of their own wait for neither. |
     /// | Headers | They may have 16 KiB and 512 entries. More get 431. |
     /// | Slow clients | A request's headers may take 10 s from their first byte. A client may take 10 s to receive 64 KiB. |
     /// | A client that closes its sending half, as `nc` does | It looks like one that has gone, so its handler is dropped once it has run for 1 s. |

@@ -1,4 +1,5 @@
-//! An HTTP/1 connection. It lives on the background dispatcher, whose low priority keeps slow or hostile clients from delaying calls.
+//! An HTTP/1 connection. One that begins with a call lives on a dispatcher that serves calls. All others live on the background
+//! dispatcher, so that health checks do not wait for handlers, and calls do not wait for pages.
 
 #[cfg(feature = "json")]
 mod call;
@@ -14,6 +15,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming, header, server::conn::http1, service::service_fn};
+use ucrpc_rpc::Status;
 use ucrpc_transport::{
     Connection,
     framing::{Cut, Detect, Framer},
@@ -34,7 +36,7 @@ const HEADER_COUNT: usize = HEADERS / 32;
 
 /// What the requests of a connection tell the loop that ends it.
 struct Session<'a> {
-    visit: &'a Visit,
+    visit: &'a Arc<Visit>,
     place: Place,
     has_asked: Cell<bool>,
     has_called: Cell<bool>,
@@ -43,9 +45,9 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, !> {
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Status> {
         self.has_asked.set(true);
-        let (mut response, closes) = self.route(request).await;
+        let (mut response, closes) = self.route(request).await?;
         if closes || self.is_leaving.get() {
             response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
         }
@@ -53,19 +55,20 @@ impl Session<'_> {
     }
 
     /// Also returns true if the client needs the connection to end.
-    async fn route(&self, request: Request<Incoming>) -> (Response<Full<Bytes>>, bool) {
+    async fn route(&self, request: Request<Incoming>) -> Result<(Response<Full<Bytes>>, bool), Status> {
         #[cfg(feature = "json")]
         if let Some(json) = self.visit.json_for(&request) {
             self.has_called.set(true);
-            return (Box::pin(call::answer(request, json, &self.visit.calls, &self.place)).await.map(Full::new), false);
+            let response = Box::pin(call::answer(request, json, &self.visit.calls, &self.place)).await;
+            return Ok((response.map(Full::new), false));
         }
         self.place.begin(Phase::Idle);
         let closes = is_from_brpc(&request);
-        (self.visit.page(request.map(drop)).await, closes)
+        Ok((self.visit.page(request.map(drop)).await?, closes))
     }
 }
 
-pub(crate) async fn serve(connection: Connection, visit: &Visit, all: &Arc<Connections>, most: usize) {
+pub(crate) async fn serve(connection: Connection, visit: &Arc<Visit>, all: &Arc<Connections>, most: usize) {
     let (dispatcher, (place, evicted)) = (connection.dispatcher(), all.enter(connection.sender(), most));
     let session = Session { visit, place, has_asked: false.into(), has_called: false.into(), is_leaving: false.into() };
     let (io, mut builder) = (Io::new(connection), http1::Builder::new());
@@ -120,9 +123,21 @@ fn is_from_brpc(request: &Request<Incoming>) -> bool {
 }
 
 /// Recognises HTTP/1 by the method of its first request. Its bytes pass unchanged.
-pub(crate) struct Http1;
+#[derive(PartialEq, Eq)]
+pub(crate) enum Http1 {
+    #[cfg_attr(not(feature = "json"), expect(dead_code))]
+    Calls,
+    Pages,
+}
 
-const METHODS: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "];
+impl Http1 {
+    fn methods(&self) -> &'static [&'static [u8]] {
+        match self {
+            Self::Calls => &[b"POST "],
+            Self::Pages => &[b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "],
+        }
+    }
+}
 
 impl Framer for Http1 {
     fn name(&self) -> &'static str {
@@ -134,10 +149,10 @@ impl Framer for Http1 {
     }
 
     fn detect(&self, first: &[u8]) -> Detect {
-        if METHODS.iter().any(|method| first.starts_with(method)) {
+        if self.methods().iter().any(|method| first.starts_with(method)) {
             return Detect::Yes;
         }
-        if METHODS.iter().any(|method| method.starts_with(first)) { Detect::NeedMore } else { Detect::No }
+        if self.methods().iter().any(|method| method.starts_with(first)) { Detect::NeedMore } else { Detect::No }
     }
 
     fn cut(&self, bytes: &[u8]) -> Cut {
@@ -154,6 +169,6 @@ impl Framer for Http1 {
     }
 
     fn is_background(&self) -> bool {
-        true
+        *self == Self::Pages
     }
 }

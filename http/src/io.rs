@@ -12,9 +12,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use hyper::rt::{Read, ReadBufCursor, Timer, Write};
 use ucrpc_transport::{Connection, Dispatcher, ErrorKind, Receiver, Sender, Sent, Sleep};
+
+use crate::buffer::Buffer;
 
 /// The most bytes on the way to the client. A client that does not read makes the server hold no more.
 const PIECE: usize = 64 << 10;
@@ -45,8 +47,8 @@ impl Input {
 pub(crate) struct Io {
     sender: Sender,
     receiver: Receiver,
-    /// Bytes that have arrived and were not read.
-    chunk: Bytes,
+    /// The rest of a frame that has arrived and was not read. It is empty if the frame is the end of the client's input.
+    chunk: Option<Bytes>,
     input: Arc<Input>,
     /// The piece on its way, and when to give up.
     sending: Option<(Sent, Sleep)>,
@@ -55,7 +57,7 @@ pub(crate) struct Io {
 impl Io {
     pub(crate) fn new(connection: Connection) -> Self {
         let (sender, receiver) = connection.split();
-        Self { sender, receiver, chunk: Bytes::new(), input: Arc::default(), sending: None }
+        Self { sender, receiver, chunk: None, input: Arc::default(), sending: None }
     }
 
     pub(crate) fn input(&self) -> Arc<Input> {
@@ -82,20 +84,37 @@ impl Io {
 }
 
 impl Read for Io {
+    /// Takes all frames that have arrived and fit, because hyper hands on each read as a piece of its own.
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buf: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        while self.chunk.is_empty() {
-            match ready!(self.receiver.poll_recv(cx)) {
-                // hyper would drop the request that it is answering.
-                Ok(frame) if frame.head.is_empty() => self.input.has_ended.store(true, Relaxed),
-                Ok(frame) => self.chunk = frame.head,
-                Err(error) if error.kind() == ErrorKind::PeerClosed => return Poll::Ready(Ok(())),
-                Err(error) => return Poll::Ready(Err(error.into())),
+        let mut has_read = false;
+        while buf.remaining() > 0 {
+            let mut chunk = match self.chunk.take() {
+                Some(chunk) => chunk,
+                None => match self.receiver.poll_recv(cx) {
+                    Poll::Ready(Ok(frame)) => frame.head,
+                    // The next read gets an error again.
+                    _ if has_read => break,
+                    Poll::Ready(Err(error)) if error.kind() == ErrorKind::PeerClosed => break,
+                    Poll::Ready(Err(error)) => return Poll::Ready(Err(error.into())),
+                    Poll::Pending => return Poll::Pending,
+                },
+            };
+            match chunk.len() {
+                // hyper reads again only when it has begun all requests that came before the end.
+                0 if has_read => {
+                    self.chunk = Some(chunk);
+                    break;
+                }
+                // If hyper saw the end, it would drop the request that it is answering.
+                0 => self.input.has_ended.store(true, Relaxed),
+                len => {
+                    has_read = true;
+                    self.input.has_begun.store(true, Relaxed);
+                    buf.put_slice(&chunk.split_to(len.min(buf.remaining())));
+                    self.chunk = Some(chunk).filter(|rest| !rest.is_empty());
+                }
             }
         }
-        self.input.has_begun.store(true, Relaxed);
-        let count = buf.remaining().min(self.chunk.len());
-        buf.put_slice(&self.chunk[..count]);
-        self.chunk.advance(count);
         Poll::Ready(Ok(()))
     }
 }
@@ -118,11 +137,10 @@ impl Write for Io {
         ready!(self.poll_sent(cx))?;
         // The server's limits for calls apply to each piece.
         let most = self.sender.info().map_or(PIECE, |info| PIECE.min(info.max_head as usize));
-        let count = parts.iter().map(|part| part.len()).sum::<usize>().min(most);
+        let piece = Buffer::join(parts, most);
+        let count = piece.len();
         if count > 0 {
-            let mut piece = Vec::with_capacity(count);
-            parts.iter().for_each(|part| piece.extend_from_slice(&part[..part.len().min(count - piece.len())]));
-            let sent = self.sender.send_tracked(Bytes::from(piece));
+            let sent = self.sender.send_tracked(piece);
             let sent = sent.map_err(|error| io::Error::from(ucrpc_transport::Error::from(error)))?;
             self.sending = Some((sent, self.sender.dispatcher().sleep_until(Instant::now() + PATIENCE)));
         }

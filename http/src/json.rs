@@ -1,6 +1,6 @@
 //! Calls as `POST /package.Service/Method`, with JSON or protobuf as the body.
 //!
-//! All of this runs on the background dispatcher. Only the authenticator and the handler run on one that serves calls.
+//! The authenticator, the conversions and the handler run on a dispatcher that serves calls. Most callers' connections are there already.
 
 mod convert;
 
@@ -15,7 +15,7 @@ use hyper::{
 };
 use ucrpc_json::Dialect;
 use ucrpc_rpc::{
-    Code, Deadline, GrpcCode, Status,
+    Code, GrpcCode, Status,
     call::{Reply, ResponseParts},
     codec::CompressType,
     server::{Calls, Monitor, NewCall},
@@ -24,7 +24,7 @@ use ucrpc_rpc::{
 use self::convert::{Converter, LENIENT, Schemas};
 use crate::{
     call::{self, arriving::Arriving, headers},
-    outcomes,
+    elsewhere, outcomes,
 };
 
 /// A response may have this many times the bytes of a request.
@@ -176,28 +176,37 @@ impl Json {
         // A connection takes no more requests once its client can know that the server stops.
         heading.is_under_way = true;
         let (deadline, uri, accepting) = (heading.deadline, head.uri.clone(), calls.clone());
-        let call = call::on(calls.dispatcher(), async move {
+        let call = elsewhere::on(calls.dispatcher(), async move {
             let (service, method) = call::names(uri.path()).unwrap_or_default();
             accepting.accept(service, method, heading).await
         });
         let (call, mut arriving) = (call.await?, Arriving::at(calls));
         let converter = self.converter(&call, format).map_err(|failure| failure.counted(calls))?;
-        let exchange = Exchange { json: self, calls, head, format, converter };
-        let message = exchange.request(body, &mut arriving, deadline).await.map_err(|status| calls.refuse(status))?;
-        let is_mislabelled = matches!(format, Format::Binary(_)) && message.starts_with(b"{");
-        let running = call::on(calls.dispatcher(), async move {
-            // From now on the message counts with its call.
-            arriving.release();
-            let (Reply { result, mut context }, delivery) = call.run_to_deliver(message, CompressType::None).await?;
-            Ok((result?, std::mem::take(&mut context.response), delivery))
-        });
-        let (message, parts, delivery) = running.await.map_err(|status| match status.code() {
-            Code::EREQUEST if is_mislabelled => {
-                Status::new(Code::EREQUEST, format!("{}: send JSON as application/json", status.message()))
-            }
-            _ => status,
-        })?;
-        Ok(delivery.end(exchange.response(message.freeze(), &parts).await)?)
+        let reading = calls.within(deadline, self.body(head, body, format, &mut arriving, calls));
+        let body = reading.await.map_err(|status| calls.refuse(status))?;
+        let exchange = Exchange { calls: calls.clone(), max_json: self.max, format, converter };
+        Ok(elsewhere::on(calls.dispatcher(), exchange.run(call, body, arriving)).await?)
+    }
+
+    async fn body<B>(
+        &self,
+        head: &Parts,
+        body: B,
+        format: Format,
+        arriving: &mut Arriving,
+        calls: &Calls,
+    ) -> Result<Bytes, Status>
+    where
+        B: Stream<Item = Result<Bytes, Status>>,
+    {
+        let most = max_message(calls);
+        let limit = if matches!(format, Format::Json(_)) { most.min((self.max, "max_json")) } else { most };
+        let body = read(&head.headers, body, arriving, limit).await?;
+        if !self.is_lenient && head.uri.query().is_some_and(|query| !query.is_empty()) {
+            let text = format!("the URL has a query, but fields belong in the body{LENIENT}");
+            return Err(Status::new(Code::EREQUEST, text));
+        }
+        Ok(body)
     }
 
     fn converter(&self, call: &NewCall, format: Format) -> Result<Option<Converter>, Failure> {
@@ -214,47 +223,56 @@ impl Json {
     }
 }
 
-/// The two bodies of a call.
-struct Exchange<'a> {
-    json: &'a Json,
-    calls: &'a Calls,
-    head: &'a Parts,
+/// A call whose body has arrived.
+struct Exchange {
+    calls: Calls,
+    max_json: usize,
     format: Format,
     /// `None` if the bodies are protobuf.
     converter: Option<Converter>,
 }
 
-impl Exchange<'_> {
-    async fn request<B>(&self, body: B, arriving: &mut Arriving, deadline: Deadline) -> Result<Bytes, Status>
-    where
-        B: Stream<Item = Result<Bytes, Status>>,
-    {
-        let most = (self.calls.max_message(), "max_message");
-        let limit = if matches!(self.format, Format::Json(_)) { most.min((self.json.max, "max_json")) } else { most };
-        let body = self.calls.within(deadline, read(&self.head.headers, body, arriving, limit)).await?;
-        if !self.json.is_lenient && self.head.uri.query().is_some_and(|query| !query.is_empty()) {
-            let text = format!("the URL has a query, but fields belong in the body{LENIENT}");
-            return Err(Status::new(Code::EREQUEST, text));
-        }
+impl Exchange {
+    async fn run(self, call: NewCall, body: Bytes, mut arriving: Arriving) -> Result<Response<Bytes>, Status> {
+        let message = self.request(body).await.map_err(|status| self.calls.refuse(status))?;
+        let is_mislabelled = matches!(self.format, Format::Binary(_)) && message.starts_with(b"{");
+        let explain = |status: Status| match status.code() {
+            Code::EREQUEST if is_mislabelled => {
+                Status::new(Code::EREQUEST, format!("{}: send JSON as application/json", status.message()))
+            }
+            _ => status,
+        };
+
+        // From now on the message counts with its call.
+        arriving.release();
+        let (reply, delivery) = call.run_to_deliver(message, CompressType::None).await.map_err(explain)?;
+        let Reply { result, mut context } = reply;
+        let parts = std::mem::take(&mut context.response);
+        drop(context);
+        let message = result.map_err(explain)?.freeze();
+        delivery.end(self.response(message, &parts).await)
+    }
+
+    async fn request(&self, body: Bytes) -> Result<Bytes, Status> {
         let Some(converter) = &self.converter else { return Ok(body) };
-        let message = converter.request(body).await?;
-        check_length("request", message.len(), most).map(|()| message)
+        let message = converter.request(body, &self.calls).await?;
+        check_length("request", message.len(), max_message(&self.calls)).map(|()| message)
     }
 
     async fn response(self, mut body: Bytes, parts: &ResponseParts) -> Result<Response<Bytes>, Status> {
         call::refuse_attachment(parts)?;
         let len = body.len();
         if let Some(converter) = &self.converter {
-            check_length("response", len, (self.json.max.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
+            check_length("response", len, (self.max_json.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
             // The message counts while it waits for its turn.
-            body = converter.response(call::counted(self.calls, body, len)?).await?;
+            body = converter.response(call::counted(&self.calls, body, len)?, &self.calls).await?;
         }
         let content_type = match self.format {
             Format::Binary(content_type) => content_type,
             Format::Json(Dialect::Protobuf) => "application/proto-json",
             Format::Json(_) => "application/json",
         };
-        let mut response = response(content_type, call::counted(self.calls, body.clone(), body.len())?);
+        let mut response = response(content_type, call::counted(&self.calls, body.clone(), body.len())?);
         headers::write_metadata(&parts.metadata, response.headers_mut()).map_err(Status::internal)?;
         Ok(response)
     }
@@ -302,6 +320,10 @@ fn format(headers: &HeaderMap) -> Result<Format, Failure> {
 
 /// A number of bytes, and the setting that raises it.
 type Limit = (usize, &'static str);
+
+fn max_message(calls: &Calls) -> Limit {
+    (calls.max_message(), "max_message")
+}
 
 fn check_length(what: &str, len: usize, (max, setting): Limit) -> Result<(), Status> {
     if len <= max {

@@ -39,7 +39,7 @@
 //!
 //! Slow or hostile clients must not disturb calls. A request's headers may have 16 KiB, and take 10 s. A client may take
 //! 10 s to receive 64 KiB. [`Http::max_connections`] limits the connections. HTTP needs no tokio
-//! runtime. All but gRPC runs on a dispatcher of its own, which gives way to those that serve calls.
+//! runtime. Pages and health checks run on a dispatcher of their own, which gives way to those that serve calls.
 //!
 //! # Trouble
 //!
@@ -61,10 +61,12 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
+mod buffer;
 #[cfg(any(feature = "grpc", feature = "json"))]
 mod call;
 mod config;
 mod connections;
+mod elsewhere;
 #[cfg(all(feature = "grpc", feature = "json"))]
 mod fuzz;
 #[cfg(feature = "grpc")]
@@ -97,19 +99,25 @@ pub use {
 
 impl Protocol for Http {
     fn framer(&self) -> Arc<dyn Framer> {
-        Arc::new(Http1)
+        Arc::new(Http1::Pages)
     }
 
-    #[cfg(feature = "grpc")]
     fn framers(&self) -> Vec<Arc<dyn Framer>> {
-        if self.has_grpc { vec![Arc::new(http2::Http2), self.framer()] } else { vec![self.framer()] }
+        let all: [Option<Arc<dyn Framer>>; _] = [
+            #[cfg(feature = "grpc")]
+            self.has_grpc.then(|| Arc::new(http2::Http2) as _),
+            #[cfg(feature = "json")]
+            self.json.is_on.then(|| Arc::new(Http1::Calls) as _),
+            Some(self.framer()),
+        ];
+        all.into_iter().flatten().collect()
     }
 
     fn serve(&self, connection: Connection, server: Monitor) -> Pin<Box<dyn Future<Output = ()>>> {
-        let visit = Visit::new(self, &connection, server);
+        let visit = Arc::new(Visit::new(self, &connection, server));
         #[cfg(feature = "grpc")]
         if connection.info().is_some_and(|info| info.framing == Some(http2::NAME)) {
-            return Box::pin(http2::serve(connection, Arc::new(visit), self.http2));
+            return Box::pin(http2::serve(connection, visit, self.http2));
         }
         let (all, most) = (self.connections.clone(), self.max_connections);
         Box::pin(async move { http1::serve(connection, &visit, &all, most).await })

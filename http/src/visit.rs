@@ -5,11 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
-use ucrpc_rpc::server::Monitor;
+use ucrpc_rpc::{Status, server::Monitor};
 use ucrpc_transport::Connection;
 
 use crate::{
     config::Http,
+    elsewhere,
     pages::{self, Alive, Visitor},
 };
 
@@ -53,10 +54,15 @@ impl Visit {
         (self.json.is_on && service != "vars").then(|| self.json.prepared(&self.server))
     }
 
-    pub(crate) async fn page(&self, request: Request<()>) -> Response<Full<Bytes>> {
-        if request.uri().path() == "/livez" {
-            self.alive.wait_for(&self.server).await;
-        }
-        pages::answer(&request, &self.visitor, &self.server)
+    /// Makes a page on the background dispatcher.
+    pub(crate) async fn page(self: &Arc<Self>, request: Request<()>) -> Result<Response<Full<Bytes>>, Status> {
+        let visit = self.clone();
+        let making = async move {
+            if request.uri().path() == "/livez" {
+                visit.alive.wait_for(&visit.server).await;
+            }
+            Ok(pages::answer(&request, &visit.visitor, &visit.server))
+        };
+        elsewhere::on(&self.server.background()?, making).await
     }
 }

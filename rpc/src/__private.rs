@@ -3,6 +3,7 @@
 pub mod frames;
 pub mod tunnel;
 
+pub use crate::alarm::Alarm;
 pub use crate::call::decode::{decode_request_message, decode_response_message};
 pub use crate::call::encode::AttemptMeta;
 pub use crate::call::interrupt::Interrupted;

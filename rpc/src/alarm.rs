@@ -9,8 +9,8 @@ use ucrpc_transport::{Dispatcher, Sleep};
 
 /// A timer that can be set again. It moves to an earlier time when needed, and never to a later one: a deadline that no
 /// longer matters costs one early wake-up.
-#[derive(Default)]
-pub(crate) struct Alarm {
+#[derive(Debug, Default)]
+pub struct Alarm {
     sleep: Option<(Instant, Sleep)>,
 }
 
@@ -27,7 +27,7 @@ impl Alarm {
 
     /// Ready at `at`, or when the dispatcher has stopped. Never ready for `None`.
     #[inline]
-    pub(crate) fn poll(&mut self, dispatcher: &Dispatcher, at: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll(&mut self, dispatcher: &Dispatcher, at: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(at) = at else { return Poll::Pending };
         loop {
             let due = match &mut self.sleep {

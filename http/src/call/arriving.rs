@@ -9,11 +9,13 @@ use std::{
 
 use bytes::Bytes;
 use ucrpc_rpc::{
-    Deadline, Status,
+    __private::Alarm,
+    Status,
     server::{Calls, HeldBytes},
 };
 
 use super::SHORT;
+use crate::buffer::Buffer;
 
 /// A message gets at most this many times the memory of what has arrived, whatever length its sender claims.
 const AHEAD: usize = 32;
@@ -25,12 +27,13 @@ const PROGRESS: usize = 16 << 10;
 /// Collects messages, one after the other.
 #[derive(Default)]
 pub(crate) struct Arriving {
-    bytes: Vec<u8>,
+    memory: Buffer,
     /// The server whose limits apply.
     calls: Option<Calls>,
     held: Vec<HeldBytes>,
     /// By this time, the message must have this length.
     due: Option<(Instant, usize)>,
+    alarm: Alarm,
     /// The call cannot begin without the message, so the timeout also runs while it holds no memory.
     is_needed: bool,
 }
@@ -46,20 +49,20 @@ impl Arriving {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len()
+        self.memory.len()
     }
 
     /// Adds a piece of a message that has at most `most` bytes.
     pub(crate) fn push(&mut self, piece: &[u8], most: usize) -> Result<(), Status> {
         let len = self.len() + piece.len();
-        if len > self.bytes.capacity() {
+        if len > self.memory.capacity() {
             let capacity = len.saturating_mul(AHEAD).min(most).max(len);
             if let Some(calls) = self.calls.as_ref().filter(|_| capacity > SHORT) {
-                self.held.push(calls.hold_request(capacity - self.bytes.capacity())?);
+                self.held.push(calls.hold_request(capacity - self.memory.capacity())?);
             }
-            self.bytes.reserve_exact(capacity - self.len());
+            self.memory.reserve(capacity);
         }
-        self.bytes.extend_from_slice(piece);
+        self.memory.extend(piece);
         if !self.held.is_empty() && self.due.is_none_or(|(_, enough)| len >= enough) {
             self.due = Some((Instant::now() + PATIENCE, len + PROGRESS));
         }
@@ -68,8 +71,7 @@ impl Arriving {
 
     /// The message. Its memory still counts, until [`Self::release`].
     pub(crate) fn take(&mut self) -> Bytes {
-        self.bytes.shrink_to_fit();
-        std::mem::take(&mut self.bytes).into()
+        std::mem::take(&mut self.memory).freeze()
     }
 
     pub(crate) fn release(&mut self) {
@@ -80,15 +82,20 @@ impl Arriving {
     /// Waits for the next piece, but not for a client that has stopped sending.
     pub(crate) async fn wait<T>(&mut self, piece: impl Future<Output = T>) -> Result<T, Status> {
         let mut piece = pin!(piece);
-        if self.is_needed && self.due.is_none() {
-            // Most requests are complete already, and read no clock.
-            if let Poll::Ready(piece) = poll_fn(|cx| Poll::Ready(piece.as_mut().poll(cx))).await {
-                return Ok(piece);
+        poll_fn(|cx| {
+            if let Poll::Ready(piece) = piece.as_mut().poll(cx) {
+                return Poll::Ready(Ok(piece));
             }
-            self.due = Some((Instant::now() + PATIENCE, self.len() + PROGRESS));
-        }
-        let (Some(calls), Some((due, _))) = (&self.calls, self.due) else { return Ok(piece.await) };
-        let piece = calls.within(Deadline::at(due), async { Ok(piece.await) }).await;
-        piece.map_err(|_| Status::deadline_exceeded(format!("the rest of the request did not come for {PATIENCE:?}")))
+            // Most requests are complete already, and read no clock.
+            if self.is_needed && self.due.is_none() {
+                self.due = Some((Instant::now() + PATIENCE, self.len() + PROGRESS));
+            }
+            let Some(calls) = &self.calls else { return Poll::Pending };
+            let is_late = self.alarm.poll(calls.dispatcher(), self.due.map(|(due, _)| due), cx);
+            is_late.map(|()| {
+                Err(Status::deadline_exceeded(format!("the rest of the request did not come for {PATIENCE:?}")))
+            })
+        })
+        .await
     }
 }

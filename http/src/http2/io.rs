@@ -20,6 +20,7 @@ use super::{
     limits::{FRAME, RATION},
     rewrite::{self, Continuations},
 };
+use crate::buffer::Buffer;
 
 /// After so many bytes, the writer waits until they have left. A peer that does not read makes the transport hold less
 /// than twice that.
@@ -114,9 +115,8 @@ impl Io {
             (self.batch, self.written) = (None, 0);
             sent?;
         }
-        let len = slices.iter().map(|slice| slice.len()).sum::<usize>().min(self.most).min(BATCH);
-        let mut bytes = Vec::with_capacity(len);
-        slices.iter().for_each(|slice| bytes.extend_from_slice(&slice[..slice.len().min(len - bytes.len())]));
+        let bytes = Buffer::join(slices, self.most.min(BATCH));
+        let len = bytes.len();
         let mut frame = bytes.into();
         loop {
             let sent = match self.written + len {

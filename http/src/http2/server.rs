@@ -236,17 +236,16 @@ async fn answer_plainly(request: Request<Inflow>, mut out: Responder, visit: &Ar
     }
     let is_head = request.method() == Method::HEAD;
     let pieces = |mut body: Inflow| async move { Some((body.next_piece().await.transpose()?, body)) };
-    let (background, visit) = (visit.server.background()?, visit.clone());
-    let answering = call::on(&background, async move {
+    let answering = async move {
         let (head, body) = request.into_parts();
         let mut body = pin!(futures_util::stream::unfold(body, pieces).fuse());
-        let response = page_or_json(Request::from_parts(head, &mut body), &visit).await;
+        let response = page_or_json(Request::from_parts(head, &mut body), visit).await;
         drop(held);
         // An earlier answer would end with a reset, and curl 7 would show that instead of the answer.
         let rest = body.try_for_each(|_| std::future::ready(Ok(())));
         let _ = visit.calls.within(Deadline::after(Instant::now(), REST), rest).await;
         response
-    });
+    };
     let (head, body) = out.unless_reset(pin!(answering)).await?.into_parts();
     let is_empty = is_head || body.is_empty();
     let stream = out.begin(Response::from_parts(head, ()), is_empty)?;
@@ -267,7 +266,7 @@ fn detached(request: Request<Inflow>) -> Result<Request<Inflow>, Status> {
     copy.body(body).map_err(|error| Status::new(Code::EREQUEST, error.to_string()))
 }
 
-async fn page_or_json<B>(request: Request<B>, visit: &Visit) -> Result<Response<Bytes>, Status>
+async fn page_or_json<B>(request: Request<B>, visit: &Arc<Visit>) -> Result<Response<Bytes>, Status>
 where
     B: Stream<Item = Result<Bytes, Status>>,
 {
@@ -275,7 +274,7 @@ where
     if let Some(json) = visit.json_for(&request) {
         return Ok(json.answer(request, &visit.calls).await);
     }
-    let (head, body) = visit.page(request.map(drop)).await.into_parts();
+    let (head, body) = visit.page(request.map(drop)).await?.into_parts();
     let Ok(body) = body.collect().await.map(|body| body.to_bytes());
     Ok(Response::from_parts(head, call::counted(&visit.calls, body.clone(), body.len())?))
 }

@@ -1,34 +1,42 @@
-//! Finds the schemas of a call, and converts its messages without holding up health checks.
+//! Finds the schemas of a call, and converts its messages.
 
 use std::{
     collections::HashMap,
+    num::NonZero,
     sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, MethodDescriptor, prost::Message};
-use tokio::sync::oneshot;
+use tokio::sync::Semaphore;
 use ucrpc_json::{Dialect, Layout};
 use ucrpc_rpc::{
+    __private::{has_workers, run_on_workers},
     Code, Service, Status,
-    server::{Monitor, NewCall},
+    server::{Calls, Monitor, NewCall},
 };
 use ucrpc_transport::__private::Mutex;
 
 /// Ends the error for a fault that brpc ignores.
 pub(super) const LENIENT: &str = " (a server with Http::lenient_json(true) ignores that)";
 
-/// A message up to this length is converted in place, in about a millisecond.
+/// A concurrent server converts a longer message on a worker.
 const IN_PLACE: usize = 32 << 10;
 
 /// What the conversions of one server share.
-#[derive(Default)]
 pub(super) struct Schemas {
     by_service: Mutex<HashMap<&'static str, Result<DescriptorPool, String>>>,
     /// An `Any` may have a type from the schema of any service.
     all: OnceLock<Vec<DescriptorPool>>,
-    /// Long messages are converted one at a time, which bounds the threads and the memory that they take.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    /// Workers convert one message for each core at a time, which bounds the memory that they take.
+    turns: Arc<Semaphore>,
+}
+
+impl Default for Schemas {
+    fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        Self { by_service: Mutex::default(), all: OnceLock::new(), turns: Arc::new(Semaphore::new(cores)) }
+    }
 }
 
 impl Schemas {
@@ -78,8 +86,8 @@ pub(super) struct Converter {
 }
 
 impl Converter {
-    pub(super) async fn request(&self, json: Bytes) -> Result<Bytes, Status> {
-        self.run(json, |this, json| {
+    pub(super) async fn request(&self, json: Bytes, calls: &Calls) -> Result<Bytes, Status> {
+        self.run(json, calls, |this, json| {
             let schema = this.method.input();
             ucrpc_json::read(json, &schema, this.others(), this.dialect).map(Bytes::from).map_err(|error| {
                 let remedy = if error.is_ignorable() && this.dialect == Dialect::Brpc { LENIENT } else { "" };
@@ -89,8 +97,8 @@ impl Converter {
         .await
     }
 
-    pub(super) async fn response(&self, message: Bytes) -> Result<Bytes, Status> {
-        self.run(message, |this, message| {
+    pub(super) async fn response(&self, message: Bytes, calls: &Calls) -> Result<Bytes, Status> {
+        self.run(message, calls, |this, message| {
             let json = ucrpc_json::write(message, &this.method.output(), this.others(), (this.dialect, Layout::Line));
             let failed = |error| Status::new(Code::ERESPONSE, format!("the response has no form in JSON: {error}"));
             json.map(Bytes::from).map_err(failed)
@@ -102,54 +110,21 @@ impl Converter {
         self.schemas.all.get().map_or(&[], Vec::as_slice)
     }
 
-    /// A long message gets a thread, which inherits the low priority of the one that starts it.
-    async fn run<T: Send + 'static>(
+    async fn run(
         &self,
         bytes: Bytes,
-        work: fn(&Self, &[u8]) -> Result<T, Status>,
-    ) -> Result<T, Status> {
-        if bytes.len() <= IN_PLACE {
+        calls: &Calls,
+        work: fn(&Self, &[u8]) -> Result<Bytes, Status>,
+    ) -> Result<Bytes, Status> {
+        if bytes.len() <= IN_PLACE || !has_workers(calls) {
             return work(self, &bytes);
         }
-        let (turn, (give, take)) = (self.schemas.turn.clone().lock_owned().await, oneshot::channel());
-        let (this, lent) = (self.clone(), bytes.clone());
-        let thread = std::thread::Builder::new().name("ucrpc-json".to_owned()).spawn(move || {
-            let result = work(&this, &lent);
-            drop((lent, turn));
-            let _ = give.send(result);
-        });
-        if thread.is_err() {
-            return work(self, &bytes);
-        }
-        take.await.unwrap_or_else(|_| Err(Status::internal("the conversion of JSON has panicked")))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use prost_reflect::prost_types::{FileDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto};
-
-    use super::*;
-
-    #[test]
-    fn only_a_long_message_leaves_the_thread_of_the_health_checks() {
-        let (name, empty) = (Some("a".to_owned()), Some(".google.protobuf.Empty".to_owned()));
-        let method = MethodDescriptorProto {
-            name: name.clone(),
-            input_type: empty.clone(),
-            output_type: empty,
-            ..Default::default()
+        let turn = self.schemas.turns.clone().acquire_owned().await;
+        let this = self.clone();
+        let convert = move || {
+            let _turn = turn;
+            work(&this, &bytes)
         };
-        let service = vec![ServiceDescriptorProto { name: name.clone(), method: vec![method], options: None }];
-        let (mut pool, dependency) = (DescriptorPool::global(), vec!["google/protobuf/empty.proto".to_owned()]);
-        pool.add_file_descriptor_proto(FileDescriptorProto { name, dependency, service, ..Default::default() })
-            .unwrap();
-        let method = pool.services().next().unwrap().methods().next().unwrap();
-        let converter = Converter { method, dialect: Dialect::Brpc, schemas: Arc::default() };
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        for (len, is_here) in [(IN_PLACE, true), (IN_PLACE + 1, false), (IN_PLACE + 1, false)] {
-            let thread = runtime.block_on(converter.run(vec![0; len].into(), |_, _| Ok(std::thread::current().id())));
-            assert_eq!(thread.unwrap() == std::thread::current().id(), is_here);
-        }
+        Box::pin(run_on_workers(calls, convert)).await
     }
 }

@@ -97,5 +97,6 @@ fn accepted_alpn(framers: &[Arc<dyn Framer>]) -> Vec<Vec<u8>> {
 fn alpn<'a>(framers: impl Iterator<Item = &'a Arc<dyn Framer>>) -> Vec<Vec<u8>> {
     let mut names: Vec<_> = framers.filter_map(|framer| framer.alpn()).collect();
     names.sort_by_key(|name| *name == "http/1.1");
+    names.dedup();
     names.into_iter().map(Vec::from).collect()
 }

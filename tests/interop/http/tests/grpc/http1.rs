@@ -3,7 +3,10 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{Shutdown, TcpStream},
+    sync::mpsc,
 };
+
+use ucrpc::{Dispatcher, DispatcherConfig};
 
 use crate::*;
 
@@ -66,6 +69,14 @@ fn serve(http: Http) -> (Server, SocketAddr) {
     let server = Server::builder().service(MirrorServer::new(Mirror::default()));
     let server = server.service(EchoServiceServer::new(Mirror::default())).measure_latency(true);
     start(server.protocol(http.pages(true).grpc(true).json(true).allow_origin("https://ui.test")))
+}
+
+/// Blocks the dispatcher's thread until the result is dropped.
+fn block(dispatcher: &Dispatcher) -> mpsc::SyncSender<()> {
+    let (blocked, blocking) = mpsc::sync_channel(0);
+    dispatcher.spawn_task(move || async move { blocking.iter().for_each(drop) });
+    blocked.send(()).unwrap();
+    blocked
 }
 
 const ECHO: &str = "POST /Mirror/Echo";
@@ -239,9 +250,56 @@ fn the_content_type_and_the_origin_shape_the_response() {
         let answer = ask(at, &format!("POST {path}"), "{}");
         assert!(answer.status == 405 && answer.body.contains("POST /package.Service/Method"), "{answer:?}");
     }
-    // This one is converted on another thread.
-    let long = format!(r#"{{"payload":"{}"}}"#, "AAAA".repeat(50_000));
-    assert!(ask(at, ECHO, &long).body == long);
+}
+
+#[test]
+fn a_connection_carries_calls_and_pages_whichever_it_begins_with() {
+    for is_concurrent in [false, true] {
+        let (_server, at) = start(builder().concurrent(is_concurrent));
+        for first in [ECHO, "GET /health"] {
+            let mut client = Client::new(at);
+            assert_eq!(client.send(first, "").answer().status, 200);
+            // A concurrent server converts the long ones on its workers.
+            for quads in [1, 10_000, 200_000] {
+                let json = format!(r#"{{"payload":"{}"}}"#, "AAAA".repeat(quads));
+                assert!(client.send(ECHO, &json).answer().body == json, "{first}, {quads}");
+                assert_eq!(client.send("GET /livez", "").answer().status, 200);
+            }
+        }
+    }
+}
+
+#[test]
+fn calls_stay_on_their_dispatcher_and_health_checks_do_not_wait_for_it() {
+    let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+    let (_server, at) = start(builder().on(&dispatcher));
+    let (mut caller, mut checker) = (Client::new(at), Client::new(at));
+    assert_eq!(caller.send(ECHO, "{}").answer().status, 200);
+    assert_eq!(checker.send("GET /health", "").answer().status, 200);
+    assert_eq!(dispatcher.stats().opened_tcp, 1);
+
+    let blocked = block(&dispatcher);
+    caller.send(ECHO, "{}");
+    let health = checker.send("GET /health", "").answer();
+    drop(blocked);
+    assert_eq!([health.status, caller.answer().status], [200, 200]);
+}
+
+#[test]
+fn requests_that_arrive_together_with_the_end_of_the_input_are_all_answered() {
+    let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+    let (_server, at) = start(builder().on(&dispatcher));
+    let mut client = Client::new(at);
+    assert_eq!(client.send(ECHO, "{}").answer().status, 200);
+
+    let blocked = block(&dispatcher);
+    let bodies = [1, 2, 3].map(|count| format!(r#"{{"count":{count}}}"#));
+    bodies.iter().for_each(|body| _ = client.send(ECHO, body));
+    client.0.get_ref().shutdown(Shutdown::Write).unwrap();
+    drop(blocked);
+
+    bodies.iter().for_each(|body| assert_eq!(client.answer().body, *body));
+    client.ends();
 }
 
 #[test]
