@@ -59,9 +59,10 @@ build)
     # Below tests/, the sources of the package do not hide the installed one.
     cd tests
     "$bin/python" -m ucrpc.gen probe.proto -o "$out/generated"
+    (cd ../../benches/wide/proto && "$bin/python" -m ucrpc.gen wide.proto -o "$out/generated")
     "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
     cd ..
-    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc examples/sharded examples/beside_grpcio \
+    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc benches/wide examples/sharded examples/beside_grpcio \
         tests/test_*.py tests/servers.py tests/support.py
     ;;
 test)
