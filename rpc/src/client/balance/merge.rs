@@ -21,18 +21,24 @@ struct Record<'a> {
     value_len: usize,
 }
 
+/// Returns the first record with its field's number, and the bytes behind it. `None` if they do not begin with a record.
+fn split_first(start: &[u8]) -> Option<(u32, Record<'_>, &[u8])> {
+    let mut rest = start;
+    let (number, wire) = decode_key(&mut rest).ok()?;
+    let mut value = rest;
+    skip_field(wire, number, &mut rest, DecodeContext::default()).ok()?;
+    if wire == WireType::LengthDelimited {
+        decode_varint(&mut value).ok()?;
+    }
+    Some((number, Record { whole: &start[..start.len() - rest.len()], value_len: value.len() - rest.len() }, rest))
+}
+
 /// The records of each field. `None` if the bytes are no message.
 fn fields(mut bytes: &[u8]) -> Option<BTreeMap<u32, Vec<Record<'_>>>> {
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     while !bytes.is_empty() {
-        let start = bytes;
-        let (number, wire) = decode_key(&mut bytes).ok()?;
-        let mut value = bytes;
-        skip_field(wire, number, &mut bytes, DecodeContext::default()).ok()?;
-        if wire == WireType::LengthDelimited {
-            decode_varint(&mut value).ok()?;
-        }
-        let record = Record { whole: &start[..start.len() - bytes.len()], value_len: value.len() - bytes.len() };
+        let (number, record, rest) = split_first(bytes)?;
+        bytes = rest;
         fields.entry(number).or_default().push(record);
     }
     Some(fields)
@@ -46,6 +52,12 @@ fn with<'a, M: Message + Default>(records: impl IntoIterator<Item = &'a [u8]>) -
             .and_then(|(number, wire)| message.merge_field(number, wire, &mut record, DecodeContext::default()));
     }
     message
+}
+
+/// Returns true if `M` writes several records for the field that gets `record` twice. Only a list does, unless it is packed.
+fn is_list<M: Message + Default>(number: u32, record: Record<'_>) -> bool {
+    let twice = with::<M>([record.whole; 2]).encode_to_vec();
+    fields(&twice).is_some_and(|fields| fields.get(&number).is_some_and(|kept| kept.len() > 1))
 }
 
 /// Returns true if the field with these `records` is a list, or a map that keeps all of them.
@@ -71,16 +83,35 @@ fn keeps_all<M: Message + Default>(number: u32, records: &[Record<'_>]) -> bool 
 ///
 /// # Errors
 ///
-/// [`Code::ERESPONSE`] if a part is no valid `M`, or if the parts differ in a field that is not repeated.
+/// [`Code::ERESPONSE`] if the parts differ in a field that is not repeated. A part that is no valid `M` fails here, or when the result is
+/// decoded.
 pub(super) fn merge<M: Message + Default>(parts: Vec<Bytes>) -> Result<Bytes, Status> {
+    // Lists are most of a large response. They cannot disagree, so they are joined without being decoded.
+    let (mut merged, mut lists) = (Vec::with_capacity(parts.iter().map(Bytes::len).sum()), BTreeMap::new());
+    let without_lists = |part: &Bytes| {
+        let (mut bytes, mut others) = (&part[..], Vec::new());
+        while let Some((number, record, rest)) = split_first(bytes) {
+            let is_list = *lists.entry(number).or_insert_with(|| is_list::<M>(number, record));
+            if is_list { &mut merged } else { &mut others }.extend_from_slice(record.whole);
+            bytes = rest;
+        }
+        others.extend_from_slice(bytes);
+        Bytes::from(others)
+    };
+    let others = parts.iter().map(without_lists).collect();
+    merge_values::<M>(others, merged)
+}
+
+/// Appends the fields of `parts` to `merged`, after comparing those that are not repeated.
+fn merge_values<M: Message + Default>(parts: Vec<Bytes>, mut merged: Vec<u8>) -> Result<Bytes, Status> {
     // Equal values must have equal bytes, and unknown fields must not count.
     let again = |part| decode_response_message::<M>(part).map(|message| message.encode_to_vec());
     let parts = parts.into_iter().map(again).collect::<Result<Vec<_>, _>>()?;
     let Some(by_part) = parts.iter().map(|part| fields(part)).collect::<Option<Vec<_>>>() else {
-        return Ok(parts.concat().into());
+        merged.extend(parts.concat());
+        return Ok(merged.into());
     };
 
-    let mut merged = Vec::with_capacity(parts.iter().map(Vec::len).sum());
     for number in BTreeSet::from_iter(by_part.iter().flat_map(BTreeMap::keys).copied()) {
         let values = Vec::from_iter(by_part.iter().map(|fields| fields.get(&number).map_or_default(Vec::as_slice)));
         let mut records = values.concat();
@@ -157,6 +188,34 @@ mod tests {
         let status = merged([0, 10, 20].map(part)).unwrap_err();
         assert!(status.message().contains("field 6,"), "{status}");
         assert_eq!(merged([0, 0, 0].map(part)).unwrap().inner.unwrap().keys, ["a"; 3]);
+    }
+
+    #[test]
+    fn joining_lists_without_decoding_them_changes_no_result() {
+        let mut random = fastrand::Rng::with_seed(139);
+        let mut outcomes = [0; 2];
+        for _ in 0..2000 {
+            // Records in any order and number, also unknown and invalid ones, as other writers than prost may send them.
+            let record = |random: &mut fastrand::Rng| match random.u8(..40) {
+                0 => vec![3 << 3 | 2, 1, 0xff],
+                1 => vec![3 << 3 | 2, 9],
+                2 => with(|it| it.count = random.u64(..2)).encode_to_vec(),
+                3 => with(|it| it.by_kind = [("x".repeat(random.usize(..3)), random.u32(..2))].into()).encode_to_vec(),
+                4..8 => vec![9 << 3, random.u8(..9)],
+                8..12 => vec![4 << 3, random.u8(..9)],
+                12..16 => with(|it| it.sizes = vec![random.u32(..); random.usize(..3)]).encode_to_vec(),
+                16..18 => with(|it| it.inner = Some(with(|it| it.keys = vec!["k".into()]).into())).encode_to_vec(),
+                _ => with(|it| it.keys = vec!["k".repeat(random.usize(..3))]).encode_to_vec(),
+            };
+            let part = |_| Bytes::from_iter((0..random.usize(..6)).flat_map(|_| record(&mut random)));
+            let parts: Vec<_> = (0..3).map(part).collect();
+
+            let decoded = |merged: Result<Bytes, Status>| merged.and_then(decode_response_message::<Answer>).ok();
+            let plain = decoded(merge_values::<Answer>(parts.clone(), Vec::new()));
+            assert_eq!(decoded(merge::<Answer>(parts.clone())), plain, "{parts:?}");
+            outcomes[usize::from(plain.is_some())] += 1;
+        }
+        assert!(outcomes.iter().all(|count| *count > 200), "{outcomes:?}");
     }
 
     #[test]
