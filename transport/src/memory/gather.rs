@@ -168,7 +168,8 @@ unsafe impl BufMut for Gather {
         UninitSlice::new(&mut self.piece[self.filled..])
     }
 
-    #[inline]
+    // Numbers are then copied without a call of `memcpy`.
+    #[inline(always)]
     fn put_slice(&mut self, from: &[u8]) {
         self.reserve(from.len());
         self.piece[self.filled..][..from.len()].copy_from_slice(from);

@@ -53,7 +53,12 @@ pub fn part(part: Bytes, whole: usize) -> Bytes {
 
 #[inline(never)]
 fn part_of_large(part: Bytes, whole: usize) -> Bytes {
-    if is_shared(part.len(), whole) { part } else { copy_of_body(&part).unwrap_or_else(|| copy(&part)) }
+    if is_shared(part.len(), whole) { part } else { copy_of_part(&part) }
+}
+
+#[inline(never)]
+fn copy_of_part(part: &[u8]) -> Bytes {
+    copy_of_body(part).unwrap_or_else(|| copy(part))
 }
 
 /// Returns true if [`part`] does not copy `len` bytes of a frame of `whole`.
@@ -95,7 +100,11 @@ impl Buf for Fields {
 
     #[inline]
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
-        let field = if len == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(len) };
-        part(field, self.whole)
+        if !is_shared(len, self.whole) {
+            let field = copy_of_part(&self.rest[..len]);
+            self.rest.advance(len);
+            return field;
+        }
+        if len == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(len) }
     }
 }
