@@ -7,7 +7,7 @@ use bytes::Bytes;
 use ucrpc_rpc::{Status, call::ResponseParts, server::Calls};
 
 /// Messages and headers up to this length do not count towards the server's limits while they travel. The number of streams limits them.
-const SHORT: usize = 4 << 10;
+pub(crate) const SHORT: usize = 4 << 10;
 
 /// The service and the method in `/package.Service/Method`.
 pub(crate) fn names(path: &str) -> Option<(&str, &str)> {

@@ -20,10 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{
-    future::{BoxFuture, Either, select},
-    stream::unfold,
-};
+use futures_util::future::{BoxFuture, Either, select};
 use prost::Message;
 use ucrpc_rpc::{
     __private::{CallEnd, Interceptors, Seen, decode_response, decode_response_message},
@@ -36,6 +33,7 @@ use ucrpc_transport::__private::Mutex;
 
 pub use self::builder::GrpcChannelBuilder;
 use self::{exchange::Exchange, link::Link, target::Target};
+use super::messages;
 
 /// Carries calls of all four kinds to a gRPC server. Clones share one connection, which opens again when it has ended or
 /// gone silent.
@@ -143,17 +141,42 @@ impl GrpcChannel {
             let response = result.inspect_err(|status| watch.end.report(Err(status)))?;
 
             let metadata = opened.as_ref().map(|exchange| exchange.metadata.clone());
-            let next = move |(mut exchange, mut watch): (Option<Exchange>, Watch)| async move {
-                let message = match &mut exchange {
-                    Some(exchange) => watch.channel.within(deadline, exchange.next()).await.transpose(),
-                    None => None,
-                };
-                let message = message.map(|message| message.and_then(decode));
-                watch.end.watch(&message);
-                Some((message?, (exchange, watch)))
-            };
-            Ok((response, Streaming::new(unfold((opened, watch), next)).with_late_metadata(metadata)))
+            let replies = Replies { exchange: opened, watch, deadline, decode };
+            Ok((response, messages::streaming(replies, Replies::arrived, Replies::wait).with_late_metadata(metadata)))
         })
+    }
+}
+
+/// The messages that a server streams.
+struct Replies<T> {
+    exchange: Option<Exchange>,
+    watch: Watch,
+    deadline: Deadline,
+    decode: fn(Bytes) -> Result<T, Status>,
+}
+
+impl<T> Replies<T> {
+    /// The next message, if it has arrived and the deadline has not passed.
+    #[inline]
+    fn arrived(&mut self) -> Option<Result<T, Status>> {
+        let is_in_time = self.deadline.instant().is_none_or(|at| Instant::now() < at);
+        let message = self.exchange.as_mut().filter(|_| is_in_time)?.next_arrived()?;
+        self.pass(Some(Ok(message)))
+    }
+
+    async fn wait(mut self: Box<Self>) -> Option<(Result<T, Status>, Box<Self>)> {
+        let message = match &mut self.exchange {
+            Some(exchange) => self.watch.channel.within(self.deadline, exchange.next()).await.transpose(),
+            None => None,
+        };
+        Some((self.pass(message)?, self))
+    }
+
+    #[inline]
+    fn pass(&mut self, message: Option<Result<Bytes, Status>>) -> Option<Result<T, Status>> {
+        let message = message.map(|message| message.and_then(self.decode));
+        self.watch.end.watch(&message);
+        message
     }
 }
 

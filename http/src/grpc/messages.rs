@@ -1,5 +1,7 @@
 //! gRPC's messages in a stream of bytes. Each has a prefix: a byte that says whether it is compressed, and its length.
 
+use std::task::{Poll, ready};
+
 use bytes::{Buf, Bytes};
 use h2::SendStream;
 use hyper::HeaderMap;
@@ -13,7 +15,7 @@ use ucrpc_rpc::{
 
 use super::{ENCODING, Turns};
 use crate::{
-    call::arriving::Arriving,
+    call::{SHORT, arriving::Arriving},
     http2::{Inflow, broken},
 };
 
@@ -87,8 +89,23 @@ impl Cutter {
         Self { prefix: [0; PREFIX], have: 0, message, max, encoding }
     }
 
+    /// Takes the next message if `bytes` have all of it, and it is neither compressed nor long enough to count towards a limit.
+    #[inline]
+    fn cut_short(&self, bytes: &mut Bytes) -> Option<Bytes> {
+        let ([0, len @ ..], rest) = bytes.split_first_chunk::<PREFIX>().filter(|_| self.have == 0)? else {
+            return None;
+        };
+        let len = u32::from_be_bytes(*len) as usize;
+        let message = Bytes::copy_from_slice(rest.get(..len).filter(|_| len <= self.max.min(SHORT))?);
+        bytes.advance(PREFIX + len);
+        Some(message)
+    }
+
     /// Takes bytes up to the end of the next message. `None` if that needs more.
     pub(crate) fn cut(&mut self, bytes: &mut Bytes) -> Result<Option<(Bytes, CompressType)>, Status> {
+        if let Some(message) = self.cut_short(bytes) {
+            return Ok(Some((message, CompressType::None)));
+        }
         let count = bytes.len().min(PREFIX - self.have);
         bytes.copy_to_slice(&mut self.prefix[self.have..][..count]);
         self.have += count;
@@ -205,10 +222,42 @@ impl Messages {
         Ok(Some(message))
     }
 
-    pub(super) fn into_streaming(self) -> Streaming<Bytes> {
-        let next = |mut all: Box<Self>| async move { Some((all.next().await.transpose()?, all)) };
-        Streaming::new(futures_util::stream::unfold(Box::new(self), next))
+    /// The next message, if it is short and has arrived already.
+    #[inline]
+    pub(super) fn next_arrived(&mut self) -> Option<Bytes> {
+        self.cutter.cut_short(&mut self.rest)
     }
+
+    pub(super) fn into_streaming(self) -> Streaming<Bytes> {
+        let wait = |mut all: Box<Self>| async move { Some((all.next().await.transpose()?, all)) };
+        streaming(self, |all| all.next_arrived().map(Ok), wait)
+    }
+}
+
+/// Makes a stream of the messages of `source`. Most of a long stream's have `arrived` with the one before them, and cost much less than
+/// a future. Only for the others does it `wait`.
+pub(super) fn streaming<S: Send + 'static, T, F>(
+    source: S,
+    mut arrived: impl FnMut(&mut S) -> Option<Result<T, Status>> + Send + 'static,
+    mut wait: impl FnMut(Box<S>) -> F + Send + 'static,
+) -> Streaming<T>
+where
+    F: Future<Output = Option<(Result<T, Status>, Box<S>)>> + Send + 'static,
+{
+    let (mut idle, mut waiting) = (Some(Box::new(source)), Box::pin(None));
+    Streaming::new(futures_util::stream::poll_fn(move |cx| {
+        if let Some(message) = idle.as_deref_mut().and_then(&mut arrived) {
+            return Poll::Ready(Some(message));
+        }
+        if let Some(source) = idle.take() {
+            waiting.set(Some(wait(source)));
+        }
+        let Some(future) = waiting.as_mut().as_pin_mut() else { return Poll::Ready(None) };
+        let message;
+        (message, idle) = ready!(future.poll(cx)).unzip();
+        waiting.set(None);
+        Poll::Ready(message)
+    }))
 }
 
 #[cfg(test)]

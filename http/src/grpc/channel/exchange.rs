@@ -279,6 +279,13 @@ impl Exchange {
         next.map_err(|status| self.failure.as_ref().and_then(|failure| failure.get().cloned()).unwrap_or(status))
     }
 
+    /// The next message, if it is short and has arrived already.
+    #[inline]
+    pub(super) fn next_arrived(&mut self) -> Option<Bytes> {
+        let State::Reading { messages, .. } = &mut self.state else { return None };
+        messages.next_arrived()
+    }
+
     async fn read(&mut self) -> Result<Option<Bytes>, Status> {
         if let State::Sent(head) = &mut self.state {
             let dropped = || Status::cancelled("the producer was dropped before it had finished");
