@@ -31,6 +31,7 @@ pub const CASES: &[Case] = &[
     Case::all("one_thread_can_have_both_ends", one_local_dispatcher),
     Case::all("blocking_on_the_dispatchers_own_thread_is_refused", blocking_on_own_thread),
     Case::all("connections_take_turns_among_dispatchers", round_robin).and_auto(),
+    Case::all("the_first_dispatcher_keeps_a_connection_while_it_has_no_other", lone_connections),
     Case::all("new_connections_go_to_the_least_loaded_dispatcher", least_loaded),
     Case::on("a_dispatcher_that_stops_leaves_the_others_alone", On::All, others_go_on),
 ];
@@ -258,6 +259,22 @@ fn round_robin(bed: &Bed) {
     }
     drop((pairs, listener));
     servers.all().iter().chain(clients.all()).for_each(testkit::bed::finish);
+    servers.shutdown();
+}
+
+fn lone_connections(bed: &Bed) {
+    let (servers, _) = several(bed, Placement::RoundRobin);
+    let mut listener = servers.listen(bed.backend.address(), listening(bed)).unwrap();
+    for _ in 0..3 {
+        let client = bed.client.connect(listener.local_address(), dialling(bed)).blocking().unwrap();
+        let server = listener.blocking_accept().unwrap();
+        crate::tools::eventually("the first one has it", || counts(&servers) == [1, 0, 0]);
+        block_on(client.close()).unwrap();
+        drop(server);
+        crate::tools::eventually("it is gone", || counts(&servers) == [0; 3]);
+    }
+    drop(listener);
+    servers.all().iter().for_each(testkit::bed::finish);
     servers.shutdown();
 }
 

@@ -232,7 +232,8 @@ impl Shared {
 
 /// How a set of dispatchers distributes new connections. A connection stays where it was placed.
 ///
-/// An `auto://` client opens up to two TCP connections before its fastest one. These do not count.
+/// An `auto://` client opens up to two TCP connections before its fastest one. These do not count. A listener's first dispatcher
+/// accepts its connections, and keeps a new one if it has no other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Placement {

@@ -171,7 +171,8 @@ impl ListenerShared {
         self.grow_if_all_are_used();
         // In this order, each dispatcher has its count.
         let (places, staying) = (self.places(), self.staying.all());
-        let index = self.placement.choose(places, staying, &self.turn);
+        // While the first dispatcher has no other connection, passing the socket on would only cost a wake-up.
+        let index = if places[0].staying.get() == 0 { 0 } else { self.placement.choose(places, staying, &self.turn) };
         (&places[index], Placed::new(&places[index].staying, Some(&staying[index])))
     }
 
