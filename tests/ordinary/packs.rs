@@ -27,11 +27,13 @@ use crate::sides::scene::content;
 pub const CASES: &[Case] = cases![
     packed_messages_keep_their_order_and_precede_every_end: &[SHM, UCX, CONCURRENT_TCP],
     packs_wait_for_no_message_and_fill_exactly_the_window: &[TCP],
+    a_window_is_announced_once_even_if_the_second_message_is_packed: &[TCP],
     packs_are_not_allowed_beyond_a_limit: &[TCP],
     an_invalid_pack_breaks_only_its_stream: &[TCP],
 ];
 
 const PACK: StreamFrameKind = StreamFrameKind::Other(124);
+const WINDOW: StreamFrameKind = StreamFrameKind::Other(125);
 
 /// A call's requests, and what takes its replies.
 type Arrived = (Streaming<EchoRequest>, oneshot::Sender<Streaming<Bytes>>);
@@ -199,6 +201,22 @@ async fn packs_wait_for_no_message_and_fill_exactly_the_window(over: &'static Ov
         }
         until("the producer is at most one message ahead", || taken.load(SeqCst) == ready.min(written + 1)).await;
         assert_eq!(client.round_trip(), []);
+    }
+}
+
+/// Without that frame, a reader sends feedback whenever it has caught up.
+async fn a_window_is_announced_once_even_if_the_second_message_is_packed(over: &'static Over) {
+    let (server, mut calls) = start(over, Server::builder());
+    let mut client = RawClient::connect(&server);
+
+    for (allows, messages, announcements) in [(true, 1, 0), (true, 2, 1), (true, 2000, 1), (false, 2000, 1)] {
+        client.open(allows);
+        let (_requests, answer) = calls.recv().await.unwrap();
+        answer.send(Streaming::iter((0..messages).map(|number| Ok(content(number, 8))))).unwrap();
+
+        let kinds = std::iter::from_fn(|| client.read()).map(|(meta, _)| meta.kind);
+        let windows = kinds.take_while(|kind| *kind != StreamFrameKind::End).filter(|kind| *kind == WINDOW);
+        assert_eq!(windows.count(), announcements, "{messages} messages");
     }
 }
 

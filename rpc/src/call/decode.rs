@@ -83,11 +83,13 @@ pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M
 }
 
 /// Does the same as [`decode_request_message`] for a message of a stream.
+#[inline(always)]
 pub(crate) fn decode_streamed_request<M: Message + Default>(message: Segments) -> Result<M, Status> {
     decode_pieces(message, Code::EREQUEST, "request")
 }
 
 /// Does the same as [`decode_response_message`] for a message of a stream.
+#[inline(always)]
 pub(crate) fn decode_streamed_response<M: Message + Default>(message: Segments) -> Result<M, Status> {
     decode_pieces(message, Code::ERESPONSE, "response")
 }
@@ -112,12 +114,12 @@ pub(crate) fn memory_of_pieces(layout: &RequestLayout, message: &Segments, limit
     }
 }
 
-#[inline]
+#[inline(always)]
 fn decode_pieces<M: Message + Default>(message: Segments, code: Code, what: &str) -> Result<M, Status> {
-    if message.pieces().len() > 1 {
-        return decode_message(Pieces::new(message.into_vec()), code, what);
+    match message.into_single() {
+        Ok(whole) => decode_message(Fields::from(whole), code, what),
+        Err(pieces) => decode_message(Pieces::new(pieces.into_vec()), code, what),
     }
-    decode_message(Fields::from(message.into_bytes()), code, what)
 }
 
 #[inline(always)]

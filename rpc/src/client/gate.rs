@@ -37,6 +37,7 @@ impl Conn {
     }
 
     fn facts(&self, calls: &mut CallTable) -> Facts {
+        self.streams.watch_last_end();
         let Traffic { has_calls, has_byte_streams, is_ordered, .. } = self.traffic(calls);
         let queue = &self.subchannel.queue;
         Facts {

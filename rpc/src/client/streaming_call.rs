@@ -159,7 +159,7 @@ impl Opened {
                 sent = Some(result);
             }
             match replies.check_deadline(cx) {
-                Ok(()) => replies.reader.poll_end(cx),
+                Ok(()) => replies.reader.poll_response(cx),
                 Err(late) => Poll::Ready(StreamEnd::Broken(late)),
             }
         })
@@ -248,7 +248,7 @@ impl Replies {
         if self.deadline.is_some() {
             self.check_deadline(cx)?;
         }
-        Poll::Ready(ready!(self.reader.poll_pieces(attachment, cx)).map(|message| decode_streamed_response(message?)))
+        self.reader.poll_decoded(attachment, cx, decode_streamed_response)
     }
 
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse, mut end: CallEnd) -> Streaming<T> {

@@ -14,10 +14,10 @@ use crate::wire::pack::MAX_PACKED;
 use crate::wire::{MessageBuf, Segments};
 
 /// The work of one burst, in packed messages. After it, other tasks of the dispatcher get their turn.
-const BURST: usize = 256;
+const BURST: usize = 512;
 
 /// A frame counts as so many packed messages, so a burst without packs has 32 messages.
-const FRAME: usize = 8;
+const FRAME: usize = 16;
 
 /// Why a burst has ended.
 enum Burst {
@@ -145,6 +145,9 @@ impl StreamWriter {
 
     /// Flushes a burst. Ready after the last one.
     fn poll_after(&mut self, burst: Burst, cx: &mut Context<'_>) -> Poll<Result<(), Unsent>> {
+        if matches!(burst, Burst::Last) {
+            self.stream().after_last_message();
+        }
         ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
         match burst {
             Burst::Last => Poll::Ready(Ok(())),

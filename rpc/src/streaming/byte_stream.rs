@@ -11,8 +11,8 @@ use ucrpc_transport::__private::Waiting;
 
 use super::end_watcher::{EndWatcher, result_of};
 use super::time_slice::TimeSlice;
-use crate::streams::{Next, Owner, StreamCore, StreamEnd};
-use crate::wire::{MessageBuf, Segments};
+use crate::streams::{Next, Owner, StreamCore, StreamEnd, Taken};
+use crate::wire::{MessageBuf, Segments, pack};
 use crate::{Status, nested};
 
 /// The reading half of a stream: messages as bytes.
@@ -22,6 +22,8 @@ pub struct StreamReader {
     /// Set on a client. It is dropped before `owner`, which would reset the stream.
     watcher: Option<Arc<EndWatcher>>,
     pub(super) owner: Arc<Owner>,
+    /// The messages of a pack that the application has not taken yet.
+    pack: Bytes,
     over: bool,
     waiting: Waiting,
     slice: TimeSlice,
@@ -46,9 +48,9 @@ impl StreamReader {
         &self.owner.0
     }
 
-    /// Ready when the peer writes no more.
-    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
-        let ended = self.owner.0.lock().poll_end(cx);
+    /// Ready when the server has ended an upload.
+    pub(crate) fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
+        let ended = self.owner.0.poll_response(&mut self.waiting, cx);
         self.or_deadlock(ended, cx)
     }
 
@@ -57,18 +59,42 @@ impl StreamReader {
         if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
 
-    /// Takes the next message, with a piece for each of its frames, and puts its attachment into the empty `attachment`. The caller has to
-    /// yield now and then, as `Streaming` does.
-    pub(crate) fn poll_pieces(
+    /// Returns what `decode` makes of the next message, which has a piece for each of its frames. Its attachment goes into the empty
+    /// `attachment`. The caller has to yield now and then, as `Streaming` does.
+    #[inline(always)]
+    pub(crate) fn poll_decoded<T>(
         &mut self,
         attachment: &mut Segments,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Segments, Status>>> {
+        decode: impl FnOnce(Segments) -> Result<T, Status>,
+    ) -> Poll<Option<Result<T, Status>>> {
+        let mut alone = None;
+        if self.pack.is_empty() && ready!(self.poll_refill(&mut alone, attachment, cx)?).is_none() {
+            return Poll::Ready(None);
+        }
+        self.stream().note_read();
+        Poll::Ready(Some(decode(alone.unwrap_or_else(|| pack::take_first(&mut self.pack).into()))))
+    }
+
+    /// Takes the next pack, or else puts the next message into `alone`. Results in `None` after the end.
+    fn poll_refill(
+        &mut self,
+        alone: &mut Option<Segments>,
+        attachment: &mut Segments,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<(), Status>>> {
         if self.over {
             return Poll::Ready(None);
         }
         let ended = match self.owner.0.poll_next(&mut self.waiting, attachment, cx) {
-            Poll::Ready(Next::Message(message)) => return Poll::Ready(Some(Ok(message))),
+            Poll::Ready(Next::Data(Taken::Message(message))) => {
+                *alone = Some(message);
+                return Poll::Ready(Some(Ok(())));
+            }
+            Poll::Ready(Next::Data(Taken::Pack(pack))) => {
+                self.pack = pack;
+                return Poll::Ready(Some(Ok(())));
+            }
             Poll::Ready(Next::End(end)) => Poll::Ready(end),
             Poll::Pending => Poll::Pending,
         };
@@ -90,8 +116,8 @@ impl Stream for StreamReader {
             ready!(self.slice.poll(cx));
         }
         // The settings of a stream of bytes allow no attachments.
-        let next = self.poll_pieces(&mut Segments::new(), cx);
-        self.slice.after(next).map_ok(Segments::into_bytes)
+        let next = self.poll_decoded(&mut Segments::new(), cx, |message| Ok(message.into_bytes()));
+        self.slice.after(next)
     }
 }
 
@@ -242,6 +268,7 @@ impl ByteStream {
         let reader = StreamReader {
             watcher: None,
             owner: owner.clone(),
+            pack: Bytes::new(),
             over: false,
             waiting: Waiting::default(),
             slice: TimeSlice::default(),

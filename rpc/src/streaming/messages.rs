@@ -230,7 +230,7 @@ impl<T> Streaming<T> {
     }
 
     /// Takes the next message. Its attachment goes into `beside`, which must have none.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn poll_beside(&mut self, beside: &mut Beside<'_>, cx: &mut Context<'_>) -> Next<T> {
         let Self { items: Some(items), slice, .. } = self else { return Poll::Ready(None) };
         ready!(slice.poll(cx));
@@ -243,7 +243,7 @@ impl<T> Streaming<T> {
     }
 
     /// Takes the next message for a reader that would lose an attachment. One ends the stream with an error that has this `remedy`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn poll_plain(&mut self, remedy: &str, cx: &mut Context<'_>) -> Next<T> {
         let mut beside = Beside::default();
         let next = self.poll_beside(&mut beside, cx);

@@ -100,22 +100,24 @@ impl ServedStream {
             Some(Poll::Pending) | None => Ok(()),
         };
 
-        let hold = self.hold.take();
+        let mut decoder = Decoder(self.hold.take());
         let requests = match &mut self.carrier {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
-                decoded(hold, move |attachment, cx| {
+                Streaming::attaching(move |beside, cx| {
+                    decoder.release();
                     check(cx)?;
-                    response
-                        .take()
-                        .map_or(Ok(()), |response| response.respond(&reader.owner, ResponseParts::default))?;
-                    reader.poll_pieces(attachment, cx)
+                    if let Some(response) = response.take() {
+                        response.respond(&reader.owner, ResponseParts::default)?;
+                    }
+                    reader.poll_decoded(&mut beside.attachment, cx, |message| decoder.decode(message))
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
-                decoded(hold, move |_, cx| {
+                Streaming::poll_fn(move |cx| {
+                    decoder.release();
                     check(cx)?;
-                    Pin::new(&mut bytes).poll_next(cx)
+                    Poll::Ready(ready!(Pin::new(&mut bytes).poll_next(cx)?).map(|it| decoder.decode(it.into())))
                 })
             }),
         };
@@ -172,17 +174,18 @@ impl ServedStream {
     }
 }
 
-/// Decodes the requests that `next` yields, beside their attachments. With a `hold`, each one counts until the handler asks for the one after it.
-fn decoded<In: Message + Default + 'static, M: Into<Segments>>(
-    mut hold: Option<Box<dyn Hold>>,
-    mut next: impl FnMut(&mut Segments, &mut Context<'_>) -> Poll<Option<Result<M, Status>>> + Send + 'static,
-) -> Streaming<In> {
-    Streaming::attaching(move |beside, cx| {
-        hold.iter_mut().for_each(|hold| hold.release());
-        Poll::Ready(ready!(next(&mut beside.attachment, cx)).map(|message| {
-            let message = message?.into();
-            hold.iter_mut().try_for_each(|hold| hold.take(&message))?;
-            decode_streamed_request(message)
-        }))
-    })
+/// Decodes the requests of a stream. With a [`Hold`], each one counts until the handler asks for the one after it.
+struct Decoder(Option<Box<dyn Hold>>);
+
+impl Decoder {
+    #[inline]
+    fn release(&mut self) {
+        self.0.iter_mut().for_each(|hold| hold.release());
+    }
+
+    #[inline(always)]
+    fn decode<In: Message + Default>(&mut self, message: Segments) -> Result<In, Status> {
+        self.0.iter_mut().try_for_each(|hold| hold.take(&message))?;
+        decode_streamed_request(message)
+    }
 }

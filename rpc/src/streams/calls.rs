@@ -110,6 +110,14 @@ impl StreamCore {
         }
     }
 
+    /// The writer has no more messages. A client says so now, so that this shares a write with the last ones. A server's end frame needs
+    /// the call's result.
+    pub(crate) fn after_last_message(self: &Arc<Self>) {
+        if !self.lock().serves {
+            self.end_requests(None);
+        }
+    }
+
     /// What the peer said when it ended its messages.
     pub(crate) fn decode_end(&self, last: Bytes) -> Result<Decoded, Status> {
         if last.is_empty() {

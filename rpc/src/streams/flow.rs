@@ -8,8 +8,9 @@ use ucrpc_transport::__private::{expect_answer_later, small};
 
 use super::core::{StreamCore, Streams};
 use super::reading::Reading;
-use super::received::Holder;
+use super::received::{Holder, Taken};
 use super::state::{SendState, StreamEnd, StreamState};
+use crate::wire::pack::Contents;
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status};
 
@@ -32,30 +33,31 @@ impl StreamState {
     fn frame_short<'a>(&mut self, message: &'a mut MessageBuf) -> Option<&'a [u8]> {
         let len = message.short_len().filter(|_| self.send() == SendState::Open && self.grants.may_write())?;
         let meta = self.wire.write_whole(len)?;
-        self.note_written();
+        self.note_written(1);
         Some(message.place_in_stream(&meta))
     }
 }
 
 impl StreamCore {
-    /// Takes the next message for the application, and tells the peer when that has made enough room. `attachment` must be empty.
+    /// Takes the next message or pack for the application, and tells the peer when that has made enough room. `attachment` must be empty.
     #[inline(always)]
-    pub(super) fn take_message(
-        self: &Arc<Self>,
-        state: &mut StreamState,
-        attachment: &mut Segments,
-    ) -> Option<Segments> {
-        let message = state.received.pop(attachment)?;
-        let len = message.len() + attachment.len();
-        state.wire.consume(len);
-        state.grants.note_taken();
-        state.windows.on_consumed(len);
+    pub(super) fn take_next(self: &Arc<Self>, state: &mut StreamState, attachment: &mut Segments) -> Option<Taken> {
+        let (taken, Contents { messages, bytes }) = state.received.pop(attachment)?;
+        state.wire.consume(bytes);
+        state.grants.note_taken(messages);
+        state.windows.on_consumed(bytes);
         if let Some(feedback) = state.wire.poll_feedback() {
             self.review_window(state);
             self.tell(state, &feedback);
         }
         self.grant(state);
-        Some(message)
+        Some(taken)
+    }
+
+    /// Notes that the application has got a message, so that its connection counts as being read.
+    #[inline]
+    pub(crate) fn note_read(&self) {
+        self.table.reading.taken.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Tells the peer how many messages it may write, if that is due.

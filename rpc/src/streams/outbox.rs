@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use ucrpc_transport::{__private::small, Frame, SendError, Sender};
+use ucrpc_transport::__private::{small, write_burst};
+use ucrpc_transport::{Frame, SendError, Sender};
 
 use crate::call::Deadline;
 use crate::side::Path;
@@ -123,7 +124,11 @@ impl Outbox {
     /// turn, so that the dispatcher writes them together.
     #[inline]
     pub(crate) fn flush(&mut self, more: bool) -> Result<bool, SendError> {
-        let more = more || self.waiting.len() > 1;
+        let is_burst = self.waiting.len() > 1;
+        if is_burst && !more && self.stuck == 0 && self.takes_main() {
+            self.write_burst();
+        }
+        let more = more || is_burst;
         while let Some((frame, deadline)) = self.waiting.pop_front() {
             let stuck = self.stuck;
             if stuck > 0 {
@@ -144,6 +149,13 @@ impl Outbox {
             }
         }
         Ok(true)
+    }
+
+    /// Writes small frames together on this thread. That costs less than passing each to the dispatcher, and waking it.
+    #[inline(never)]
+    fn write_burst(&mut self) {
+        let written = write_burst(&self.sender, self.waiting.iter().map(|(frame, _)| frame));
+        self.waiting.drain(..written);
     }
 
     /// Sends all frames, and waits for room if necessary.

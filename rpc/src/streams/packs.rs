@@ -30,7 +30,7 @@ impl Drop for Packer<'_> {
         // If the stream has ended meanwhile, the writer's next step finds that out.
         let state = &mut *self.stream.lock();
         let Some(meta) = state.wire.write_pack(bytes).filter(|_| state.send() == SendState::Open) else { return };
-        state.grants.note_packed(messages);
+        state.note_written(messages);
         self.stream.write_frame(state, data.place_in_stream(&StreamFrameMeta::new(PACK, meta.stream_id, None)));
     }
 }

@@ -17,8 +17,9 @@ use ucrpc_transport::__private::{PerProcess, window::Reserve};
 use ucrpc_transport::{__private::Mutex, Dispatcher, Purpose};
 
 use super::reading::Reading;
+use crate::wire::Segments;
+use crate::wire::pack::Contents;
 use crate::wire::stream::StreamConfig;
-use crate::wire::{Segments, pack};
 
 /// What a frame costs in addition to its data, bytes.
 pub(super) const FRAME_COST: u64 = 96;
@@ -177,7 +178,14 @@ enum Entry {
     Message(Segments),
     /// A message and its attachment.
     Attached(Box<(Segments, Segments)>),
-    /// The rest of a valid pack. It keeps its cost until its last message is taken.
+    /// A valid pack, and the number of its messages.
+    Pack(Bytes, u16),
+}
+
+/// What a reader takes at a time.
+pub(crate) enum Taken {
+    Message(Segments),
+    /// A valid pack, from which the reader takes the messages without the stream's lock.
     Pack(Bytes),
 }
 
@@ -231,7 +239,7 @@ impl Received {
 
     /// Adds a valid pack, which was the last frame.
     pub(super) fn push_pack(&mut self, pack: Bytes, messages: usize) {
-        self.push_entry(Entry::Pack(pack), messages);
+        self.push_entry(Entry::Pack(pack, messages as u16), messages);
     }
 
     #[inline]
@@ -246,27 +254,28 @@ impl Received {
         }
     }
 
-    /// Takes the next message. If it has an attachment, that goes into `attachment`.
+    /// Takes the next message or pack, and says what flow control counts of it. If it has an attachment, that goes into `attachment`.
     #[inline]
-    pub(super) fn pop(&mut self, attachment: &mut Segments) -> Option<Segments> {
-        let (message, is_last) = match &mut self.entries.front_mut()?.0 {
-            Entry::Message(message) => (std::mem::take(message), true),
-            Entry::Attached(parts) => {
-                std::mem::swap(attachment, &mut parts.1);
-                (std::mem::take(&mut parts.0), true)
-            }
-            Entry::Pack(rest) => (pack::take_first(rest).into(), rest.is_empty()),
+    pub(super) fn pop(&mut self, attachment: &mut Segments) -> Option<(Taken, Contents)> {
+        let (entry, cost) = self.entries.pop_front()?;
+        self.release(1, cost);
+        let one = |message: Segments, attached| {
+            let bytes = message.len() + attached;
+            (Taken::Message(message), Contents { messages: 1, bytes })
         };
-        if is_last {
-            let (_, cost) = self.entries.pop_front()?;
-            self.release(1, cost);
-        }
-
-        self.len -= 1;
-        if let Some(share) = &self.share {
-            share.reading.taken.fetch_add(1, Ordering::Relaxed);
-        }
-        Some(message)
+        let (taken, contents) = match entry {
+            Entry::Message(message) => one(message, 0),
+            Entry::Attached(parts) => {
+                *attachment = parts.1;
+                one(parts.0, attachment.len())
+            }
+            Entry::Pack(pack, messages) => {
+                let contents = Contents::of_valid(&pack, messages.into());
+                (Taken::Pack(pack), contents)
+            }
+        };
+        self.len -= contents.messages;
+        Some((taken, contents))
     }
 
     pub(super) fn len(&self) -> usize {

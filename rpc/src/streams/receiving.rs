@@ -8,17 +8,18 @@ use ucrpc_transport::__private::Waiting;
 use ucrpc_transport::__private::poll_loop_for_stream;
 
 use super::core::StreamCore;
-use super::state::{StreamEnd, StreamState};
+use super::received::Taken;
+use super::state::{SendState, StreamEnd, StreamState};
 use crate::wire::Segments;
 
 /// What a reader finds.
 pub(crate) enum Next {
-    Message(Segments),
+    Data(Taken),
     End(StreamEnd),
 }
 
 impl StreamCore {
-    /// Takes the next message, or says how the messages have ended. `waiting` belongs to the reader, and the empty
+    /// Takes the next message or pack, or says how the messages have ended. `waiting` belongs to the reader, and the empty
     /// `attachment` gets that of the message.
     #[inline]
     pub(crate) fn poll_next(
@@ -34,7 +35,7 @@ impl StreamCore {
         if state.received.len() == 0 && !state.serves && state.poll_end(cx).is_pending() {
             let has_asked = std::mem::take(&mut state.has_asked);
             drop(state);
-            if !self.run_loop(waiting, has_asked, cx) {
+            if !self.run_loop(waiting, has_asked, cx, |state| state.received.len() == 0) {
                 return Poll::Pending;
             }
             state = self.lock();
@@ -55,20 +56,39 @@ impl StreamCore {
         attachment: &mut Segments,
         cx: &Context<'_>,
     ) -> Poll<Next> {
-        match self.take_message(state, attachment) {
-            Some(message) => Poll::Ready(Next::Message(message)),
+        match self.take_next(state, attachment) {
+            Some(taken) => Poll::Ready(Next::Data(taken)),
             None => state.poll_end(cx).map(Next::End),
         }
     }
 
-    /// Runs the loop if it is this reader's turn. Returns true if it has, which removes the reader's waker.
-    fn run_loop(&self, waiting: &mut Waiting, has_asked: bool, cx: &Context<'_>) -> bool {
+    /// Ready when the server has ended an upload. After its last request, the caller waits for that as for any response.
+    pub(crate) fn poll_response(&self, waiting: &mut Waiting, cx: &Context<'_>) -> Poll<StreamEnd> {
+        let is_due = {
+            let mut state = self.lock();
+            state.poll_end(cx).is_pending() && state.send() == SendState::Finished
+        };
+        if is_due {
+            self.run_loop(waiting, true, cx, |_| true);
+        }
+        self.lock().poll_end(cx)
+    }
+
+    /// Runs the loop if it is this reader's turn, for as long as the stream is open and the reader `waits`. Returns true if it has, which
+    /// removes the reader's waker.
+    fn run_loop(
+        &self,
+        waiting: &mut Waiting,
+        has_asked: bool,
+        cx: &Context<'_>,
+        waits: impl Fn(&StreamState) -> bool,
+    ) -> bool {
         let has_run = Cell::new(false);
         let is_pending = || {
             has_run.set(true);
             let mut state = self.lock();
             state.reader = None;
-            state.received.len() == 0 && state.end.is_none()
+            waits(&state) && state.end.is_none()
         };
         poll_loop_for_stream(&self.table.sender, waiting, has_asked, cx, &is_pending);
         has_run.get()

@@ -204,14 +204,14 @@ impl StreamState {
         }
     }
 
-    /// Counts a message whose frames come next.
+    /// Counts the `messages` whose frames come next.
     #[inline]
-    pub(super) fn note_written(&mut self) {
+    pub(super) fn note_written(&mut self, messages: usize) {
         // The window is announced before the second message, because a stream with only one gains nothing from it.
-        if self.grants.written() == 1 {
+        if (self.grants.written()..self.grants.written() + messages as u64).contains(&1) {
             self.wire.window_frame().into_iter().for_each(|meta| self.outbox.push(meta.to_frame()));
         }
-        self.grants.note_written();
+        self.grants.note_written(messages);
     }
 
     pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {

@@ -48,7 +48,7 @@ impl StreamState {
             }
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
-        self.note_written();
+        self.note_written(1);
         if attached == 0 {
             self.push_all(frames, stream)?;
         } else {

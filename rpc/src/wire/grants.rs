@@ -31,11 +31,7 @@ impl Grants {
         self.allowed.is_none_or(|allowed| self.written < allowed)
     }
 
-    pub(crate) fn note_written(&mut self) {
-        self.written += 1;
-    }
-
-    pub(crate) fn note_packed(&mut self, messages: usize) {
+    pub(crate) fn note_written(&mut self, messages: usize) {
         self.written += messages as u64;
     }
 
@@ -59,9 +55,9 @@ impl Grants {
         self.allowed = self.allowed.max(meta.consumed_size.and_then(|allowed| u64::try_from(allowed).ok()));
     }
 
-    /// Notes that the application has taken a message.
-    pub(crate) fn note_taken(&mut self) {
-        self.taken += 1;
+    /// Notes that the application has taken so many messages.
+    pub(crate) fn note_taken(&mut self, messages: usize) {
+        self.taken += messages as u64;
     }
 
     /// The grant to send to the peer's stream `to`, if one is due while `unread` messages wait.
@@ -85,7 +81,7 @@ mod tests {
     #[test]
     fn a_writer_is_limited_from_the_first_grant_on() {
         let (mut writer, mut reader) = (Grants::default(), Grants::default());
-        (0..WINDOW).for_each(|_| writer.note_written());
+        (0..WINDOW).for_each(|_| writer.note_written(1));
         assert!(writer.may_write(), "the reader may not have the feature");
         assert_eq!(reader.poll_grant(7, STEP as usize - 1), None);
         let first = reader.poll_grant(7, STEP as usize).unwrap();
@@ -95,7 +91,7 @@ mod tests {
         writer.note_grant(&first);
         for _ in 0..STEP {
             assert_eq!((writer.may_write(), reader.poll_grant(7, WINDOW as usize)), (false, None));
-            reader.note_taken();
+            reader.note_taken(1);
         }
         writer.note_grant(&reader.poll_grant(7, 0).unwrap());
         assert!(writer.may_write());

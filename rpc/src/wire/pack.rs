@@ -1,7 +1,8 @@
 //! A *pack* is a frame with several short messages of a stream, each behind two bytes for its length. A frame costs several times as
 //! much as such a message.
 //!
-//! Windows and grants count the messages as if each had a frame. So packs change nothing about when a writer has to wait.
+//! Windows and grants count the messages as if each had a frame. They all count as read when the application takes the first one, so a
+//! writer never waits longer because of packs, and gets at most one pack further ahead.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -30,8 +31,8 @@ pub(crate) struct Contents {
 impl Contents {
     /// `None` unless `data` is a valid pack.
     pub(crate) fn of(mut data: &[u8]) -> Option<Self> {
-        let total = data.len();
-        if !(1..=MAX_PACK).contains(&total) {
+        let whole = data;
+        if !(1..=MAX_PACK).contains(&whole.len()) {
             return None;
         }
 
@@ -40,7 +41,13 @@ impl Contents {
             data = rest.get(usize::from(u16::from_le_bytes(*len))..)?;
             messages += 1;
         }
-        data.is_empty().then_some(Self { messages, bytes: total - messages * PREFIX })
+        data.is_empty().then(|| Self::of_valid(whole, messages))
+    }
+
+    /// The contents of a pack that is known to have so many `messages`.
+    #[inline]
+    pub(crate) fn of_valid(data: &[u8], messages: usize) -> Self {
+        Self { messages, bytes: data.len() - messages * PREFIX }
     }
 }
 

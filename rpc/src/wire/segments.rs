@@ -86,6 +86,15 @@ impl Segments {
         }
     }
 
+    /// The only piece, if there is exactly one.
+    #[inline(always)]
+    pub(crate) fn into_single(self) -> Result<Bytes, Self> {
+        match self.0 {
+            Repr::One(bytes) => Ok(bytes),
+            other => Err(Self(other)),
+        }
+    }
+
     /// The pieces in a vector.
     pub fn into_vec(self) -> Vec<Bytes> {
         match self.0 {

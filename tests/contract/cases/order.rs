@@ -12,7 +12,7 @@ use std::{
 };
 
 use fastrand::Rng;
-use ucrpc_transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
+use ucrpc_transport::{__private::write_burst, Connection, ConnectionConfig, Frame, SendError, Sender, Transport};
 
 use super::Case;
 use crate::{
@@ -24,6 +24,7 @@ pub const CASES: &[Case] = &[
     Case::all("many_senders_keep_their_order", senders),
     Case::all("many_senders_keep_their_order_on_short_queues", senders_on_short_queues),
     Case::all("short_frames_do_not_overtake_long_ones", order_of_mixed_sizes),
+    Case::all("bursts_overtake_no_frame", bursts),
     Case::all("ready_wakes_when_the_queue_has_room", ready_wakes),
     Case::all("frames_sent_before_the_opening_arrive_in_order", send_before_open).and_auto(),
 ];
@@ -122,6 +123,43 @@ fn order_of_mixed_sizes(bed: &Bed) {
     }
     sending.join().unwrap();
     drop(client);
+}
+
+/// Sends 40 frames from the number `first` on, of which a few are too long for a burst. Returns how many this thread has written.
+fn send_burst(sender: &Sender, id: u32, first: u32, rng: &mut Rng) -> usize {
+    let frame = |number| match rng.u8(..30) {
+        0 => numbered(id, number, 8, 40_000),
+        _ => numbered(id, number, 8 + rng.usize(..8000), 0),
+    };
+    let frames: Vec<Frame> = (first..first + 40).map(frame).collect();
+    let written = write_burst(sender, frames.iter());
+    for frame in frames.into_iter().skip(written) {
+        block_on(sender.send(frame)).unwrap();
+    }
+    written
+}
+
+fn bursts(bed: &Bed) {
+    // A window ends in the middle of some bursts.
+    let (client, mut server) = bed.pair(&ConnectionConfig::default().recv_window_frames(100));
+    let count = 40 * scaled(3, 10);
+    thread::scope(|scope| {
+        for id in 0..3 {
+            let (sender, mut rng) = (client.sender(), Rng::with_seed(id.into()));
+            scope.spawn(move || (0..count).step_by(40).for_each(|first| _ = send_burst(&sender, id, first, &mut rng)));
+        }
+        receive_all(&mut server, 3, count);
+    });
+
+    if client.transport() == Some(&Transport::Tcp) {
+        let mut rng = Rng::with_seed(3);
+        eventually("a burst on an idle socket leaves without the dispatcher", || {
+            let written = send_burst(&client.sender(), 0, 0, &mut rng);
+            receive_all(&mut server, 1, 40);
+            written > 1
+        });
+    }
+    block_on(client.close()).unwrap();
 }
 
 /// `ready` is pending while the queue is full, and wakes its task when there is room.

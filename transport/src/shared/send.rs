@@ -339,6 +339,23 @@ impl Direct for Mutex<SendHalf> {
         if is_first { Copied::First } else { Copied::Yes }
     }
 
+    fn write_burst(&self, shared: &Shared, heads: &mut dyn Iterator<Item = &[u8]>) -> usize {
+        let Some(mut half) = self.try_lock() else { return 0 };
+        let (mut heads, mut count) = (heads.peekable(), 0);
+        while half.is_next(shared) && half.is_idle() {
+            let before = count;
+            while let Some(head) = heads.next_if(|head| half.admit_small(shared, head)) {
+                half.push_small(head, None);
+                count += 1;
+            }
+            if count == before {
+                break;
+            }
+            half.write_for_caller(shared, |half| half.flush().map(drop));
+        }
+        count
+    }
+
     fn unsent(&self) -> u64 {
         self.try_lock().map_or(0, |half| half.unsent())
     }
