@@ -91,9 +91,9 @@ fn a_row_of_each_family_in_rust_is_measured() {
 
 #[test]
 fn a_failed_measurement_shows_its_cause_and_fails_the_command() {
-    // With so few files, a client cannot open a socket for each of its callers.
-    let script = r#"ulimit -n 20 && exec "$0" --rounds 1 --millis 1 --seed 1 "JSON: 64 B x32""#;
+    // The certificates fit into this limit, and the file that the server should send does not.
+    let script = r#"trap '' XFSZ && ulimit -f 1024 && exec "$0" --rounds 1 --millis 1 "file of 8 MiB""#;
     let (is_success, table) = table(Command::new("sh").args(["-c", script, WIDE]));
     assert!(!is_success);
-    assert!(table[0][3].starts_with("**failed**") && table[0][3].contains("Too many open files"), "{table:?}");
+    assert!(table[0][3].starts_with("**failed**") && table[0][3].contains("File too large"), "{table:?}");
 }
