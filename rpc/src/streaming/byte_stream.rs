@@ -12,7 +12,8 @@ use ucrpc_transport::__private::Waiting;
 use super::end_watcher::{EndWatcher, result_of};
 use super::time_slice::TimeSlice;
 use crate::streams::{Next, Owner, StreamCore, StreamEnd, Taken};
-use crate::wire::{MessageBuf, Segments, pack};
+use crate::wire::pack::{Contents, take_first};
+use crate::wire::{MessageBuf, Segments};
 use crate::{Status, nested};
 
 /// The reading half of a stream: messages as bytes.
@@ -24,6 +25,8 @@ pub struct StreamReader {
     pub(super) owner: Arc<Owner>,
     /// The messages of a pack that the application has not taken yet.
     pack: Bytes,
+    /// What flow control counts of that whole pack.
+    packed: Contents,
     over: bool,
     waiting: Waiting,
     slice: TimeSlice,
@@ -73,7 +76,16 @@ impl StreamReader {
             return Poll::Ready(None);
         }
         self.stream().note_read();
-        Poll::Ready(Some(decode(alone.unwrap_or_else(|| pack::take_first(&mut self.pack).into()))))
+        Poll::Ready(Some(decode(alone.unwrap_or_else(|| self.take_packed().into()))))
+    }
+
+    #[inline(always)]
+    fn take_packed(&mut self) -> Bytes {
+        let message = take_first(&mut self.pack);
+        if self.pack.is_empty() {
+            self.stream().consume_pack(self.packed);
+        }
+        message
     }
 
     /// Takes the next pack, or else puts the next message into `alone`. Results in `None` after the end.
@@ -91,8 +103,8 @@ impl StreamReader {
                 *alone = Some(message);
                 return Poll::Ready(Some(Ok(())));
             }
-            Poll::Ready(Next::Data(Taken::Pack(pack))) => {
-                self.pack = pack;
+            Poll::Ready(Next::Data(Taken::Pack(pack, contents))) => {
+                (self.pack, self.packed) = (pack, contents);
                 return Poll::Ready(Some(Ok(())));
             }
             Poll::Ready(Next::End(end)) => Poll::Ready(end),
@@ -269,6 +281,7 @@ impl ByteStream {
             watcher: None,
             owner: owner.clone(),
             pack: Bytes::new(),
+            packed: Contents::default(),
             over: false,
             waiting: Waiting::default(),
             slice: TimeSlice::default(),

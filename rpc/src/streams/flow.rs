@@ -39,10 +39,25 @@ impl StreamState {
 }
 
 impl StreamCore {
-    /// Takes the next message or pack for the application, and tells the peer when that has made enough room. `attachment` must be empty.
+    /// Takes the next message or pack for the application. `attachment` must be empty.
     #[inline(always)]
     pub(super) fn take_next(self: &Arc<Self>, state: &mut StreamState, attachment: &mut Segments) -> Option<Taken> {
-        let (taken, Contents { messages, bytes }) = state.received.pop(attachment)?;
+        let taken = state.received.pop(attachment)?;
+        if let Taken::Message(message) = &taken {
+            self.consume(state, Contents { messages: 1, bytes: message.len() + attachment.len() });
+        }
+        Some(taken)
+    }
+
+    /// Notes that the application has taken the last message of a pack.
+    #[inline(never)]
+    pub(crate) fn consume_pack(self: &Arc<Self>, contents: Contents) {
+        self.consume(&mut self.lock(), contents);
+    }
+
+    /// Counts messages that the application has taken, and tells the peer when that has made enough room.
+    #[inline(always)]
+    fn consume(self: &Arc<Self>, state: &mut StreamState, Contents { messages, bytes }: Contents) {
         state.wire.consume(bytes);
         state.grants.note_taken(messages);
         state.windows.on_consumed(bytes);
@@ -51,7 +66,6 @@ impl StreamCore {
             self.tell(state, &feedback);
         }
         self.grant(state);
-        Some(taken)
     }
 
     /// Notes that the application has got a message, so that its connection counts as being read.

@@ -185,8 +185,8 @@ enum Entry {
 /// What a reader takes at a time.
 pub(crate) enum Taken {
     Message(Segments),
-    /// A valid pack, from which the reader takes the messages without the stream's lock.
-    Pack(Bytes),
+    /// A valid pack, from which the reader takes the messages without the stream's lock. It reports the contents with the last one.
+    Pack(Bytes, Contents),
 }
 
 struct Share {
@@ -254,28 +254,24 @@ impl Received {
         }
     }
 
-    /// Takes the next message or pack, and says what flow control counts of it. If it has an attachment, that goes into `attachment`.
+    /// Takes the next message or pack. If it has an attachment, that goes into `attachment`.
     #[inline]
-    pub(super) fn pop(&mut self, attachment: &mut Segments) -> Option<(Taken, Contents)> {
+    pub(super) fn pop(&mut self, attachment: &mut Segments) -> Option<Taken> {
         let (entry, cost) = self.entries.pop_front()?;
         self.release(1, cost);
-        let one = |message: Segments, attached| {
-            let bytes = message.len() + attached;
-            (Taken::Message(message), Contents { messages: 1, bytes })
-        };
-        let (taken, contents) = match entry {
-            Entry::Message(message) => one(message, 0),
+        let (taken, messages) = match entry {
+            Entry::Message(message) => (Taken::Message(message), 1),
             Entry::Attached(parts) => {
                 *attachment = parts.1;
-                one(parts.0, attachment.len())
+                (Taken::Message(parts.0), 1)
             }
             Entry::Pack(pack, messages) => {
                 let contents = Contents::of_valid(&pack, messages.into());
-                (Taken::Pack(pack), contents)
+                (Taken::Pack(pack, contents), contents.messages)
             }
         };
-        self.len -= contents.messages;
-        Some((taken, contents))
+        self.len -= messages;
+        Some(taken)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -1,8 +1,8 @@
 //! A *pack* is a frame with several short messages of a stream, each behind two bytes for its length. A frame costs several times as
 //! much as such a message.
 //!
-//! Windows and grants count the messages as if each had a frame. They all count as read when the application takes the first one, so a
-//! writer never waits longer because of packs, and gets at most one pack further ahead.
+//! Windows and grants count the messages as if each had a frame. They count as read when the application has taken the last one, so
+//! packs let no writer get beyond its window.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
