@@ -120,7 +120,9 @@ pub(crate) const IPERF: Need = debian("iperf3", || works("iperf3 --version"));
 pub(crate) const POSTGRES: Need =
     debian("postgresql", || works("pgbench --version && ls /usr/lib/postgresql/*/bin/initdb"));
 pub(crate) const CURL: Need = debian("curl openssl", || works("curl --version && openssl version"));
-pub(crate) const PROTOC: Need = debian("protobuf-compiler", || works("protoc --version"));
+/// Debian has the well-known types in the second package.
+pub(crate) const PROTOC: Need =
+    debian("protobuf-compiler libprotobuf-dev", || works("protoc -o /dev/null google/protobuf/descriptor.proto"));
 pub(crate) const ETCD: Need = debian("etcd-server", || works("etcd --version"));
 pub(crate) const DNSMASQ: Need = debian("dnsmasq-base", || works("dnsmasq --version"));
 pub(crate) const CONSUL: Need = conda("consul", "consul", || works("consul version"));
