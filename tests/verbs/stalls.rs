@@ -37,7 +37,7 @@ mod hello {
     ucrpc::include_proto!("hello");
 }
 
-/// The kinds of thread, by the connection that needs them.
+/// The kinds of thread, by the connection that needs them. `json` stands for a worker that converts a message.
 const OVER_RDMA: [&str; 7] = ["pin", "memory", "ucx-start", "rails", "worker", "watchdog", "unpack"];
 const FOR_HTTP: [&str; 2] = ["http", "json"];
 const OVER_TLS: [&str; 5] = ["tls", "resolve", "names", "side", "cl-side"];
@@ -116,6 +116,7 @@ async fn over_rdma(kind: &str) -> (Server, EchoClient) {
         "worker" | "watchdog" => server.concurrent(true).blocking_method("ucrpc.example.Echo", "Echo"),
         "tokio" => server.on_runtime(tokio::runtime::Handle::current()),
         "http" | "json" => server
+            .concurrent(kind == "json")
             .service(hello::greeter_server::GreeterServer::new(Source))
             .protocol(ucrpc_http::Http::new().json(true)),
         _ => server,
@@ -158,10 +159,13 @@ async fn stall_dispatchers(kind: &str, server: &Server) {
     until("the stall begins", || STALLED_UNTIL.lock().expect("no panic").is_some()).await;
 }
 
-/// The message is long enough for a thread of its own.
-async fn post_json(server: &Server) {
+/// Asks for a page, or posts a message that is long enough for a worker.
+async fn use_http(kind: &str, server: &Server) {
     let body = format!(r#"{{"name": "{}"}}"#, "a".repeat(40_000));
-    let request = format!("POST /hello.Greeter/Greet HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let request = match kind {
+        "json" => format!("POST /hello.Greeter/Greet HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len()),
+        _ => "GET /health HTTP/1.0\r\n\r\n".to_owned(),
+    };
     let mut socket =
         TcpStream::connect(server.address().host_port().expect("a port").to_string()).await.expect("a socket");
     socket.write_all(request.as_bytes()).await.expect("a request");
@@ -225,7 +229,8 @@ pub async fn run_with_stalled(kind: &str) {
         return stream_with_stalled(kind).await;
     }
     if !DISPATCHERS.contains(&kind) {
-        STALLED.set(format!("ucrpc-{kind}")).expect("one kind in each process");
+        let name = if kind == "json" { "worker" } else { kind };
+        STALLED.set(format!("ucrpc-{name}")).expect("one kind in each process");
     }
     let (server, client) = if OVER_TLS.contains(&kind) { over_tls(kind).await } else { over_rdma(kind).await };
     let mut has_stalled = outlast_stall().await;
@@ -234,7 +239,7 @@ pub async fn run_with_stalled(kind: &str) {
     if DISPATCHERS.contains(&kind) {
         stall_dispatchers(kind, &server).await;
     } else if FOR_HTTP.contains(&kind) {
-        post_json(&server).await;
+        use_http(kind, &server).await;
     }
 
     let upload = || client.echo(request("")).attachment(vec![1; 1 << 20]);
