@@ -170,6 +170,27 @@ fn large_messages_leave_as_much_time_to_others_as_their_handlers_take() {
 }
 
 #[test]
+fn large_messages_follow_each_other_at_once_if_their_connection_is_the_only_one() {
+    const WORK: Duration = Duration::from_millis(100);
+    let starts = Arc::new(Mutex::new(Vec::new()));
+    let seen = starts.clone();
+    let service = Closures::default().with("first", move |context, _| {
+        seen.lock().unwrap().push(Instant::now());
+        std::thread::sleep(WORK);
+        reply(context, b"")
+    });
+    let server = Server::builder().service(service).listen("tcp://127.0.0.1:0").start().unwrap();
+    let frame = request(1, "first", CompressType::Snappy, &bomb(CompressType::Snappy, 100 << 10));
+    let mut client = connect(&server);
+    // A pause is never shorter than the work before it, so one closer pair shows that there is none. A busy host may delay the others.
+    eventually("a message follows another without a pause", || {
+        client.write_all(&frame.repeat(2)).unwrap();
+        assert_eq!([answer(&mut client), answer(&mut client)], [Code::OK; 2]);
+        starts.lock().unwrap().array_windows().any(|[first, second]| *second - *first < 2 * WORK)
+    });
+}
+
+#[test]
 fn short_compressed_messages_take_turns_with_other_connections() {
     let order = Arc::new(Mutex::new(Vec::new()));
     let (bombs, calls) = (order.clone(), order.clone());

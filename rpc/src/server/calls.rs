@@ -140,7 +140,10 @@ impl Calls {
             None if server.handlers.workers().is_some() => {
                 Ok(unpack::on_workers(server.shared(), how, message, explain).await?.0)
             }
-            None => unpack::elsewhere(server.shared(), self.dispatcher(), how, message, explain).await,
+            None => {
+                let on = (self.dispatcher(), unpack::LaterCalls::Pass);
+                unpack::elsewhere(server.shared(), on, how, message, explain).await
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //! itself would serve nobody else meanwhile. The first such request starts one thread for its dispatcher.
 //!
 //! Parsing the result often takes even longer, and happens on the dispatcher. So after each large message the next one
-//! waits as long as the last one took. This leaves half of the time to all other calls.
+//! waits as long as the last one took. This leaves half of the time to all other calls, if any could use it.
 //!
 //! A concurrent server does both on its workers instead.
 
@@ -91,10 +91,17 @@ fn failure(server: &ServerInner, limit: usize, error: &DecompressError, explain:
     explain(error)
 }
 
+/// Whether the later calls of a connection are served while one of its messages waits here.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum LaterCalls {
+    Pass,
+    Wait,
+}
+
 /// Decompresses a long message, and waits until it may be [served](serve). The future may move between tasks.
 pub(super) async fn elsewhere(
     server: &Arc<ServerInner>,
-    on: &Dispatcher,
+    (on, later): (&Dispatcher, LaterCalls),
     how: CompressType,
     message: Bytes,
     explain: Explain,
@@ -111,7 +118,9 @@ pub(super) async fn elsewhere(
     }
 
     let unpacked = hear.await.unwrap_or_else(|_| Err(Status::internal("the request could not be decompressed")));
-    while let Some(at) = with_load(|load| load.unpacked_waits_until(Instant::now())) {
+    while let Some(at) = with_load(|load| load.unpacked_waits_until(Instant::now()))
+        && (later == LaterCalls::Pass || on.stats().connections > 1)
+    {
         on.sleep_until(at).await;
     }
     // From now on, the bytes count with their call.
