@@ -63,7 +63,7 @@ const ROWS: [(&str, u64); 28] = [
     ("usual/ucx/1/64", 25_410),
     ("waiting/tcp/64/64", 8_720),
     ("stream/tcp/64/64", 7_530),
-    ("burst/shm/1/64", 1_410),
+    ("burst/shm/1/64", 1_130),
     ("bare/tcp/64/4096", 12_980),
     ("attachment/tcp/64/4096", 16_330),
     ("attachment/tcp/8/16384", 20_660),
