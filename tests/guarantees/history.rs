@@ -63,6 +63,18 @@ pub(crate) struct Log {
     pub(crate) end: Option<Result<(), Status>>,
 }
 
+impl Log {
+    /// Returns true if the reader has been told that the server had no room for its unread messages.
+    fn has_overflowed(&self, settings: &Settings) -> bool {
+        matches!(&self.end, Some(Err(status)) if is_over_quota(status, settings))
+    }
+}
+
+/// Returns true if a small `receive_quota` explains the error.
+pub(crate) fn is_over_quota(status: &Status, settings: &Settings) -> bool {
+    settings.has_small_quota && status.code() == Code::ELIMIT && status.message().contains("receive_quota")
+}
+
 #[derive(Default)]
 pub(crate) struct History {
     pub(crate) calls: Vec<Call>,
@@ -107,7 +119,8 @@ impl History {
             let is_whole = log.received == log.sent && matches!(log.end, Some(Ok(())));
             assert!(is_whole || !matches!(log.end, Some(Ok(()))), "guarantee 1: a stream has ended early: {log:?}");
             let until_end = log.during.start..FOR_EVER;
-            let is_excused = self.may_break(&until_end) || self.has(Harm::Stop, &until_end);
+            let is_excused =
+                self.may_break(&until_end) || self.has(Harm::Stop, &until_end) || log.has_overflowed(settings);
             assert!(is_whole || !log.is_closed || is_excused, "guarantee 4: a closed stream is short: {log:?}");
         }
         self.check_order(settings);
@@ -130,7 +143,7 @@ impl History {
             Code::ERPCTIMEDOUT | Code::ELIMIT if call.is_hasty => true,
             // A break fails its calls at once.
             Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
-            Code::ELIMIT if settings.has_small_quota && status.message().contains("receive_quota") => true,
+            _ if is_over_quota(status, settings) => true,
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
             // The handler of an upload may outlast the grace period.
             Code::ELOGOFF if is_stopped && call.is_stream && call.during.end >= call.during.start + GRACE => true,
@@ -159,8 +172,10 @@ impl History {
 
             let Some((log, count)) = call.follows else { continue };
             let since = self.logs[log].during.start..call.during.end;
-            let is_excused =
-                self.may_be_passed(&since, settings) || self.may_break(&since) || self.has(Harm::Stop, &since);
+            let is_excused = self.may_be_passed(&since, settings)
+                || self.may_break(&since)
+                || self.has(Harm::Stop, &since)
+                || self.logs[log].has_overflowed(settings);
             assert!(ready[log] >= count || is_excused, "guarantee 3: call {number} has passed messages, {call:?}");
         }
     }

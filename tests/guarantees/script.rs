@@ -13,7 +13,7 @@ use ucrpc::transport::spawn_local;
 use ucrpc::{MemoryRegion, Status};
 
 use crate::clock;
-use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
+use crate::history::{Call, FOR_EVER, Harm, Log, SLACK, is_over_quota};
 use crate::order::{Carrier, Order, content, sleep};
 use crate::service::ORDER;
 use crate::settings::{Act, one_in, time};
@@ -199,7 +199,9 @@ impl Script {
             let since = history.logs[writer.number].during.start..clock::now();
             let has = |harm| history.has(harm, &since);
             if !matches!(result, Some(Ok(()))) {
-                let has_cause = has(Harm::Break) || has(Harm::Silence) || has(Harm::Stop);
+                let has_overflowed =
+                    matches!(&result, Some(Err(status)) if is_over_quota(status, &self.world.settings));
+                let has_cause = has(Harm::Break) || has(Harm::Silence) || has(Harm::Stop) || has_overflowed;
                 assert!(has_cause, "guarantee 4: nothing has caused the end of a stream: {result:?}");
                 return None;
             }
