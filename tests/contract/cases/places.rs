@@ -6,7 +6,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -70,6 +70,15 @@ fn wait_policies(bed: &Bed) {
         }
         block_on(client.close()).unwrap();
     }
+
+    // On few cores, those two also sleep to give way to each other. A local dispatcher sleeps only when its time for spinning is over.
+    let local = LocalDispatcher::new(suits(bed.backend, &DispatcherConfig::default())).unwrap();
+    let dispatcher = local.handle();
+    dispatcher.set_wait_policy(ADAPTIVE);
+    eventually("an idle dispatcher stops spinning", || {
+        local.block_on(dispatcher.sleep_until(Instant::now() + Duration::from_millis(20)));
+        dispatcher.stats().sleeps > 0
+    });
 }
 
 fn policy_switched(bed: &Bed) {
