@@ -73,7 +73,7 @@ newest-build)
     bin=$out/newest/bin
     test -x "$bin/pip" || "${NEWEST_PYTHON:-../target/tools/python-newest/bin/python}" -m venv "$out/newest"
     pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec opentelemetry-sdk \
-        protobuf pyarrow pytest-xdist uvloop
+        mypy protobuf pyarrow pytest-xdist types-protobuf uvloop
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     ;;
 newest)
