@@ -172,10 +172,11 @@ impl History {
 
             let Some((log, count)) = call.follows else { continue };
             let since = self.logs[log].during.start..call.during.end;
-            let is_excused = self.may_be_passed(&since, settings)
-                || self.may_break(&since)
-                || self.has(Harm::Stop, &since)
-                || self.logs[log].has_overflowed(settings);
+            let is_excused =
+                self.may_be_passed(&since, settings) || self.may_break(&since) || self.has(Harm::Stop, &since);
+            // An overflow excuses only the messages that it has dropped.
+            let stream = &self.logs[log];
+            let count = if stream.has_overflowed(settings) { count.min(stream.received) } else { count };
             assert!(ready[log] >= count || is_excused, "guarantee 3: call {number} has passed messages, {call:?}");
         }
     }
