@@ -3,7 +3,7 @@
 #
 # Runs COMMAND inside a short-lived QEMU guest that has a working Soft-RoCE
 # device (rdma_rxe), and exits with COMMAND's exit status. `cargo xtask rdma-vm`
-# installs what it needs and runs it; docs/rdma-tests.md tells the rest.
+# installs what it needs and runs it; docs/fabric.md tells the rest.
 set -eu
 umask 077
 
