@@ -35,7 +35,7 @@ static PARSE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     let py = arrays.py();
-    let name_of = NAME_OF.import(py, "ucrpc._dtypes", "name_of")?;
+    let name_of = NAME_OF.import(py, "ucrpc._arrays._dtypes", "name_of")?;
     let mut text = Vec::with_capacity(64);
 
     text.push(b'[');
@@ -148,7 +148,7 @@ pub(crate) fn unpack<'py>(
         return Ok(None);
     }
 
-    let parse = PARSE.import(metadata.py(), "ucrpc._layout", "_parse")?;
+    let parse = PARSE.import(metadata.py(), "ucrpc._arrays._layout", "_parse")?;
     let (forms, len): (Bound<'py, PyDict>, Bound<'py, PyAny>) = callback::call(parse, (text,))?.extract()?;
     if len.ne(attachment.len())? {
         return Ok(None);

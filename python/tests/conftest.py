@@ -12,7 +12,9 @@ from typing import Any
 
 import pytest
 
-from ucrpc import _binding, _native, _served_pieces
+from ucrpc import _native
+from ucrpc._client import _binding
+from ucrpc._server import _chunked_calls as _served_pieces
 
 HERE = Path(__file__).parent
 

@@ -12,7 +12,7 @@ from support import PATIENCE, listen_address, run, until
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _copiers
+from ucrpc._gpu import _copiers
 
 counts = cuda_counts()
 

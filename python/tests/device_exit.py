@@ -22,7 +22,7 @@ from accelerator import FIRST, LAST, begin_kernel  # noqa: E402
 from support import PATIENCE, listen_address  # noqa: E402
 
 import ucrpc  # noqa: E402
-from ucrpc import _exit, _futures  # noqa: E402
+from ucrpc._core import _exit, _futures  # noqa: E402
 
 _exit._MAX_IDLE = 0
 way = sys.argv[1]

@@ -22,7 +22,10 @@ from test_cancellation import eventually
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _copiers, _dtypes, _native, _pieces, _pinned
+from ucrpc import _native
+from ucrpc._arrays import _dtypes
+from ucrpc._gpu import _copiers, _pinned
+from ucrpc._payload import _chunked as _pieces
 
 State = dict[str, torch.Tensor]
 N = 200_000
@@ -491,7 +494,7 @@ def test_a_fault_of_the_device_fails_one_call(fault, transport, size, monkeypatc
 
 
 def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
-    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr("ucrpc._client._binding._MAX_WHOLE_BYTES", 0)
     monkeypatch.setattr(_pinned, "_MAX_BLOCKS", 3)
     monkeypatch.setattr(_pinned, "_pools", [pool := _pinned._Pool()])
     leases = []
@@ -586,7 +589,7 @@ with ucrpc.Server(sys.argv[1], service) as server:
 
 def test_a_paused_server_gets_its_own_bytes_after_other_transfers(monkeypatch):
     """All its batches fit into the slots, so their lease ends before they are read."""
-    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", 0)
+    monkeypatch.setattr("ucrpc._client._binding._MAX_WHOLE_BYTES", 0)
     monkeypatch.setattr(_pieces, "_BATCH", N)
     read = _copiers.Copier.read
 
@@ -624,7 +627,9 @@ def test_overlapping_loads_with_drawn_devices(kind, is_guarded, seed, size, monk
 
 def test_claims_know_the_bytes_of_tensors():
     pages = full(0).view(-1, 4)
-    claims = [_native.Claim([ucrpc._arrays.to_array(it)], None) for it in (pages[:, 0], pages[:, 1], pages[7])]
+    claims = [
+        _native.Claim([ucrpc._arrays._ndarrays.to_array(it)], None) for it in (pages[:, 0], pages[:, 1], pages[7])
+    ]
     assert [it.is_waiting for it in claims] == [False, False, True]
 
 

@@ -8,7 +8,11 @@ import contextlib
 import json
 import sys
 
-from ucrpc import ResourceExhausted, _json, _layout, _native, _pieces, _steps, _unset
+from ucrpc import ResourceExhausted, _native
+from ucrpc._arrays import _layout
+from ucrpc._codec import _json, _unset
+from ucrpc._core import _sans_io as _steps
+from ucrpc._payload import _chunked as _pieces
 
 
 def lines_of(item: bytes) -> list[bytes]:

@@ -16,7 +16,7 @@ from probe_rpc import Note, ProbeClient
 from support import PATIENCE, listen_address
 
 import ucrpc
-from ucrpc import _dtypes
+from ucrpc._arrays import _dtypes
 
 # Above this size, arrays arrive in the caller's memory before their description is checked.
 LARGE = 100_000

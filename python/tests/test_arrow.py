@@ -15,7 +15,8 @@ import pytest
 from support import PATIENCE, listen_address, run_script
 
 import ucrpc
-from ucrpc import _arrow, _layout, _native
+from ucrpc import _native
+from ucrpc._arrays import _arrow, _layout
 
 WORDS = ["a", None, "ü", "longer than twelve bytes", "a"]
 MIXED = pa.record_batch(

@@ -19,7 +19,7 @@ from support import PATIENCE, Child, listen_address, start_script, until
 from test_cancellation import eventually
 
 import ucrpc
-from ucrpc import _binding
+from ucrpc._client import _binding
 
 # More than the sockets, the rings and the window of a stream hold.
 STALLING = 48 << 20

@@ -4,7 +4,7 @@ import errno
 import subprocess
 import sys
 
-from ucrpc import _errno
+from ucrpc._core import _errno
 
 
 def test_the_numbers_are_those_of_linux() -> None:

@@ -11,7 +11,7 @@ from support import PATIENCE, listen_address
 from test_ownership import NAME, break_off, model, steps_in
 
 import ucrpc
-from ucrpc._dtypes import Array
+from ucrpc._arrays._dtypes import Array
 
 
 class Engine:

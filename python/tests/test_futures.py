@@ -16,7 +16,7 @@ from probe_rpc import AsyncProbeClient, Note, ProbeClient
 from support import PATIENCE, listen_address, run_script, until
 
 import ucrpc
-from ucrpc._dtypes import Array
+from ucrpc._arrays._dtypes import Array
 
 NAME = "test.Log"
 
@@ -110,8 +110,8 @@ def test_the_exit_waits_for_futures(served: tuple[Log, str], ending: str) -> Non
 
 
 HOLDER = """
-import sys, ucrpc._exit
-ucrpc._exit._MAX_IDLE, ucrpc._exit._SILENT_WAIT = {idle}, 0.1
+import sys, ucrpc._core._exit
+ucrpc._core._exit._MAX_IDLE, ucrpc._core._exit._SILENT_WAIT = {idle}, 0.1
 channel = ucrpc.Channel(sys.argv[1], timeout={timeout})
 ucrpc.future(channel.bind("test.Log/hold"))
 """

@@ -30,7 +30,7 @@ def test_an_unpickled_channel_prepares_the_package_for_forks() -> None:
     run_script(source, pickle.dumps(ucrpc.Channel("tcp://127.0.0.1:1")).hex())
 
 
-@pytest.mark.parametrize("module", ["numpy", "ucrpc._logging"])
+@pytest.mark.parametrize("module", ["numpy", "ucrpc._core._logging"])
 def test_a_fork_waits_for_the_first_use_in_another_thread(module: str) -> None:
     source = """
         import os, signal, sys, threading, ucrpc

@@ -15,8 +15,8 @@ from test_cancellation import eventually
 
 import ucrpc
 from ucrpc import _native
-from ucrpc._dtypes import Array
-from ucrpc._options import STREAM_OPTIONS, Prepared
+from ucrpc._arrays._dtypes import Array
+from ucrpc._payload._options import STREAM_OPTIONS, Prepared
 
 pytestmark = pytest.mark.usefixtures("size")
 
@@ -101,14 +101,14 @@ async def on_loop(method: str, cx: ucrpc.Context) -> AsyncIterator[None]:
 @pytest.mark.parametrize("interceptor", [plain, on_loop])
 def test_what_handlers_and_interceptors_can_do(kind: type[Plain], workers: int, interceptor: Any) -> None:
     with served(kind(), workers, interceptor) as (channel, remote), pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ucrpc._served_pieces._MAX_INTERCEPTED_SNAPSHOT", X.nbytes)
+        patch.setattr("ucrpc._server._chunked_calls._MAX_INTERCEPTED_SNAPSHOT", X.nbytes)
         into = {"early": np.zeros(5), "late": np.zeros(5)}
         result = channel.bind(remote.describe, into=into)(X)
         assert result["tenant"] == "ada" and result["metadata"] == {"tenant": "ada"}
         assert np.array_equal([result["x"], into["early"], into["late"]], [X, X + 1, X + 2])
 
         # This result leaves inside the interceptors.
-        patch.setattr("ucrpc._served_pieces._MAX_SNAPSHOT", X.nbytes)
+        patch.setattr("ucrpc._server._chunked_calls._MAX_SNAPSHOT", X.nbytes)
         assert len(remote.describe(np.arange(6.0))["x"]) == 6
 
         with pytest.raises(ucrpc.PermissionDenied, match=r"test\.Served/fail$") as caught:
@@ -128,8 +128,8 @@ def test_all_metadata_follows_a_result_in_pieces(kind: type[Plain], workers: int
     message = b'{"x":{"$array":"x"}}'
     with served(kind(), workers, on_loop) as (channel, _), pytest.MonkeyPatch.context() as patch:
         for copied in (X.nbytes, 0):
-            patch.setattr("ucrpc._served_pieces._MAX_INTERCEPTED_SNAPSHOT", copied)
-            patch.setattr("ucrpc._served_pieces._MAX_SNAPSHOT", copied)
+            patch.setattr("ucrpc._server._chunked_calls._MAX_INTERCEPTED_SNAPSHOT", copied)
+            patch.setattr("ucrpc._server._chunked_calls._MAX_SNAPSHOT", copied)
             sender, pieces = _native.pipe()
             sender.send([message, b'\n[["x","float64",[5]]]\n', X]).wait()
             sender.finish()

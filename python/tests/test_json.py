@@ -13,8 +13,9 @@ from numpy.typing import NDArray
 from support import PATIENCE
 
 import ucrpc
-from ucrpc import _json, _native
-from ucrpc._options import CALL_OPTIONS, Prepared
+from ucrpc import _native
+from ucrpc._codec import _json
+from ucrpc._payload._options import CALL_OPTIONS, Prepared
 
 service = ucrpc.Service("test.Json", typed=False)
 

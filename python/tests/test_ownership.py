@@ -18,9 +18,12 @@ from test_cancellation import eventually
 from test_manual import blocks
 
 import ucrpc
-from ucrpc import _native, _ownership, _pieces, _values
-from ucrpc._dtypes import Array
-from ucrpc._reactor import finish
+from ucrpc import _native
+from ucrpc._arrays._dtypes import Array
+from ucrpc._codec import _values
+from ucrpc._core._reactor import finish
+from ucrpc._payload import _chunked as _pieces
+from ucrpc._payload import _ownership
 
 SEEDS = range(30 if os.environ.get("UCRPC_LONG") else 1)
 NAME = "test.Engine"

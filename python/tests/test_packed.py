@@ -18,9 +18,12 @@ from test_pydantic import Remote, models, outline
 from test_typed import SEEDED
 
 import ucrpc
-from ucrpc import _errors, _json, _layout, _native, _unset, _values
-from ucrpc._layout import Malformed
-from ucrpc._models import restorer_of
+from ucrpc import _native
+from ucrpc._arrays import _layout
+from ucrpc._arrays._layout import Malformed
+from ucrpc._codec import _json, _unset, _values
+from ucrpc._codec._pydantic_models import restorer_of
+from ucrpc._core import _errors
 
 MANY = settings(SEEDED, max_examples=10 * SEEDED.max_examples)
 

@@ -14,7 +14,9 @@ from hypothesis import strategies as st
 from parsers import is_accepted
 from support import HERE
 
-from ucrpc import _dtypes, _json, _layout, _native
+from ucrpc import _native
+from ucrpc._arrays import _dtypes, _layout
+from ucrpc._codec import _json
 
 
 def encode_item(arrays: dict[str, _dtypes.Array]) -> bytes:

@@ -19,8 +19,12 @@ from support import HERE, PATIENCE, listen_address, run, start, until
 from test_cancellation import at_each_turn, eventually
 
 import ucrpc
-from ucrpc import _binding, _native, _pieces, _runners, _served_pieces
-from ucrpc._dtypes import Array
+from ucrpc import _native
+from ucrpc._arrays._dtypes import Array
+from ucrpc._client import _binding
+from ucrpc._payload import _chunked as _pieces
+from ucrpc._server import _chunked_calls as _served_pieces
+from ucrpc._server import _runners
 
 HUGE = 8 << 30
 # More than the queue and the window of a stream hold.
@@ -135,7 +139,7 @@ def test_neither_process_holds_a_copy_of_the_model(transport: str) -> None:
 
 def test_a_description_in_pieces_has_no_limit_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_binding, "_MAX_WHOLE_ARRAYS", 10)
-    monkeypatch.setattr("ucrpc._layout._MAX_TRAILER", 0)
+    monkeypatch.setattr("ucrpc._arrays._layout._MAX_TRAILER", 0)
     sent = [np.array(number) for number in range(3000)]
     with served("plain") as (_, _, remote):
         assert remote.echo(sent) == sent
@@ -404,8 +408,8 @@ def test_a_server_without_pieces_gets_whole_messages() -> None:
 
 
 ECHOES = """
-import sys, numpy, ucrpc._binding
-ucrpc._binding._MAX_WHOLE_BYTES = 0
+import sys, numpy, ucrpc._client._binding
+ucrpc._client._binding._MAX_WHOLE_BYTES = 0
 service = ucrpc.Service("test.Echo", typed=True)
 
 @service.method

@@ -22,7 +22,7 @@ from support import PATIENCE
 from test_typed import SEEDED
 
 import ucrpc
-from ucrpc._dtypes import Array
+from ucrpc._arrays._dtypes import Array
 
 _numbers = itertools.count()
 

@@ -21,8 +21,8 @@ from test_pydantic import Remote
 from test_typed import Level
 
 import ucrpc
-from ucrpc import _ties
-from ucrpc._dtypes import Array
+from ucrpc._arrays._dtypes import Array
+from ucrpc._payload import _aliasing as _ties
 
 T = TypeVar("T")
 ODD = 2**53 + 1
@@ -360,8 +360,8 @@ LAYOUTS: dict[str, Callable[[Array], dict[str, Array]]] = {
 @pytest.mark.parametrize("layout", LAYOUTS)
 @pytest.mark.parametrize("most_whole", [1 << 30, 0], ids=["whole", "pieces"])
 def test_ties_in_into_need_equal_values(layout: str, most_whole: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ucrpc._binding._MAX_WHOLE_BYTES", most_whole)
-    monkeypatch.setattr("ucrpc._pieces._BATCH", 70_001)
+    monkeypatch.setattr("ucrpc._client._binding._MAX_WHOLE_BYTES", most_whole)
+    monkeypatch.setattr("ucrpc._payload._chunked._BATCH", 70_001)
     values = np.arange(200 * 300.0).reshape(200, 300)
     values[0, 0] = np.nan
     tied = LAYOUTS[layout](values)

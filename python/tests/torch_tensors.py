@@ -12,7 +12,7 @@ from test_manual import blocks
 from torch.distributed.fsdp import fully_shard
 
 import ucrpc
-from ucrpc import _dtypes
+from ucrpc._arrays import _dtypes
 
 
 @pytest.fixture(scope="module")

@@ -1,14 +1,16 @@
 """The public names of the package. `_lazy.py` imports this when a program first uses one."""
 
 from . import _fork
-from ._arrays import ArrayLike
-from ._async_channel import AsyncChannel
-from ._async_server import AsyncServer
-from ._async_stream import AsyncStream
-from ._caller import detached
-from ._channel import Channel, Stream
-from ._context import Context, context
-from ._errors import (
+from ._arrays._ndarrays import ArrayLike
+from ._arrays._region import Region, freeze
+from ._client._async_channel import AsyncChannel
+from ._client._async_stream import AsyncStream
+from ._client._base_channel import detached
+from ._client._blocking_channel import Channel, Stream
+from ._client._interceptors import ClientCall
+from ._client._stats import ChannelStats
+from ._codec._stream_items import Attached
+from ._core._errors import (
     Aborted,
     AlreadyExists,
     Cancelled,
@@ -27,19 +29,17 @@ from ._errors import (
     Unimplemented,
     Unknown,
 )
-from ._file import File
-from ._futures import future
-from ._interceptors import ClientCall
-from ._items import Attached
-from ._memory import Region, freeze
+from ._core._file import File
+from ._core._futures import future
 from ._native import Tls
-from ._options import CallOptions, ChannelOptions, StreamOptions
-from ._received import Reply
-from ._requests import Requests
-from ._server import Server, serve
-from ._service import Method, Service
-from ._serving import ServerOptions
-from ._stats import ChannelStats
+from ._payload._options import CallOptions, ChannelOptions, StreamOptions
+from ._payload._received import Reply
+from ._server._async_server import AsyncServer
+from ._server._base_server import ServerOptions
+from ._server._blocking_server import Server, serve
+from ._server._context import Context, context
+from ._server._requests import Requests
+from ._server._service import Method, Service
 
 __all__ = [
     "Aborted",

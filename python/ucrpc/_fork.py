@@ -5,9 +5,11 @@ import types
 
 import numpy as np
 
-from . import _json, _layout, _native
-from ._options import CALL_OPTIONS, ChannelSettings, Prepared
-from ._serving import ServerSettings
+from . import _native
+from ._arrays import _layout
+from ._codec import _json
+from ._payload._options import CALL_OPTIONS, ChannelSettings, Prepared
+from ._server._base_server import ServerSettings
 
 
 def prepare() -> None:

@@ -3,8 +3,8 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self, TypeAlias, final
 
-from ._errors import RpcError
-from ._items import Encoded
+from ._codec._stream_items import Encoded
+from ._core._errors import RpcError
 
 __all__ = [
     "BATCH",

@@ -10,21 +10,21 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, sy
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
-from ._async_channel import AsyncChannel
-from ._async_stream import AsyncStream
-from ._channel import Channel, Stream
-from ._context import Context
-from ._decorators import is_async, signature_of
-from ._errors import RpcError, Unimplemented, bad_request, bad_response
-from ._file import File
-from ._futures import Started
-from ._handler import Handler
-from ._items import Attached, Encoded, encode_item, encode_items
+from ._client._async_channel import AsyncChannel
+from ._client._async_stream import AsyncStream
+from ._client._blocking_channel import Channel, Stream
+from ._codec._decorators import is_async, signature_of
+from ._codec._stream_items import Attached, Encoded, encode_item, encode_items
+from ._core._errors import RpcError, Unimplemented, bad_request, bad_response
+from ._core._file import File
+from ._core._futures import Started
+from ._core._tracebacks import releasing_arrays
 from ._native import Unread
-from ._options import CallOptions, ChannelOptions, StreamOptions
-from ._received import Reply
-from ._service import Servable
-from ._tracebacks import releasing_arrays
+from ._payload._options import CallOptions, ChannelOptions, StreamOptions
+from ._payload._received import Reply
+from ._server._context import Context
+from ._server._handler import Handler
+from ._server._service import Servable
 
 __all__ = ["AsyncClient", "Base", "Client", "Item", "Rpc", "add_file", "enum", "message"]
 

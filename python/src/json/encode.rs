@@ -41,7 +41,7 @@ static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// The exception for a value that would arrive as another.
 fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {
-    Ok(PyErr::from_type(py.import("ucrpc._layout")?.getattr("Malformed")?.cast_into()?, reason.to_owned()))
+    Ok(PyErr::from_type(py.import("ucrpc._arrays._layout")?.getattr("Malformed")?.cast_into()?, reason.to_owned()))
 }
 
 fn unset_value<'py>(member: &Bound<'py, PyAny>) -> Option<Bound<'py, PyAny>> {
@@ -137,7 +137,7 @@ impl<'py> Encoder<'py> {
         {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
-            let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?, (value,))?;
+            let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays._ndarrays", "to_array")?, (value,))?;
             self.refer(BYTES, &array, origin)
         } else if replaced < MAX_REPLACEMENTS {
             let simpler = self.simplify(value)?;

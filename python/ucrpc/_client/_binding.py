@@ -1,0 +1,330 @@
+"""The caller's side of a `Service`: bound functions and proxies."""
+
+import functools
+import math
+import time
+import types
+from collections.abc import Callable, Mapping
+from typing import Any, cast
+
+from .. import _native
+from .._arrays import _device, _layout
+from .._arrays import _ndarrays as _arrays
+from .._arrays._dtypes import Array
+from .._arrays._layout import Malformed
+from .._codec._arguments import ARGUMENTS, TypedSignature, UnknownSignature
+from .._codec._decorators import signature_of
+from .._codec._stream_items import Encoded
+from .._core import _errno
+from .._core._errors import Unimplemented, bad_request, bad_response
+from .._core._file import File
+from .._core._sans_io import Steps
+from .._payload._chunked import SUFFIX, Incoming, Outgoing
+from .._payload._options import CALL_OPTIONS, PAYLOAD_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
+from .._payload._received import Reply, Response, receive_response, unpack_response
+from .._payload._targets import by_path, to_targets
+from .._server._service import Method, public_methods
+from ._base_channel import Caller, parent
+
+_UNKNOWN = UnknownSignature()
+
+# More bytes or more arrays than this travel in pieces.
+_MAX_WHOLE_BYTES = 64 << 20
+_MAX_WHOLE_ARRAYS = 10_000
+# Seconds until a server that has refused pieces is asked again. A cluster counts each refusal as a failure.
+_ASK_AGAIN = 10.0
+
+
+def _needs_pieces(arrays: dict[str, Array]) -> bool:
+    """Arrays of `freeze` or a `Region` travel without a copy if they fit into one frame."""
+    size = _arrays.total_bytes(arrays)
+    if size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(arrays) > _MAX_WHOLE_ARRAYS:
+        return True
+    return size > _MAX_WHOLE_BYTES and not all(map(_arrays.is_native, arrays.values()))
+
+
+def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
+    """If the error is about a tensor, this adds its path, which the encoder does not know."""
+    try:
+        _arrays.to_arrays({path: it for path, it in by_path(arguments) if hasattr(it, "__dlpack__")})
+    except Exception as named:
+        if str(named).endswith(str(error)):
+            error.args = named.args
+
+
+class _Declared(Method[..., Any]):
+    """A method of a proxy's class. It is never called."""
+
+    def __init__(self, path: str, function: Callable[..., Any]):
+        super().__init__(path, function)
+        self.signature = cast(TypedSignature, self._signature)
+        self.has_defaults = any(it.default is not it.empty for it in signature_of(function).parameters.values())
+
+
+class Binding:
+    """Turns the arguments of a bound function into a call, and the reply into its result."""
+
+    def __init__(self, caller: Caller, method: Callable[..., Any] | str, options: CallOptions, is_stream: bool = False):
+        if isinstance(earlier := getattr(method, "_ucrpc_binding", None), Binding):
+            method = earlier._method
+            options = earlier._given | options
+            is_stream = earlier.is_stream
+        if not isinstance(method, Method | str):
+            raise TypeError(
+                "bind takes a function with the decorator Service.method, a proxy's, or a name like demo.Model/scale"
+            )
+
+        self._caller = caller
+        self._method: Method[..., Any] | str = method
+        self._given: CallOptions = options
+        self.path = method if isinstance(method, str) else method._path
+        self._signature = _UNKNOWN if isinstance(method, str) else method._signature
+        self.is_stream: bool = is_stream or self._signature.is_stream
+        self.uploads = self._signature.upload is not None
+        check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - PAYLOAD_OPTIONS)
+
+        self._options = options.copy()
+        fills_file = isinstance(options.get("into"), File)
+        # `to_targets` refuses a buffer without a name, because a result has no plain attachment.
+        self._into = cast(
+            Mapping[str, _arrays.ArrayLike] | None, None if fills_file else self._options.pop("into", None)
+        )
+        self._lends = self._options.pop("lend", False)
+        # The class of a proxy need not be the server's, so its defaults may be others.
+        self._declared = method.signature if isinstance(method, _Declared) and method.has_defaults else None
+
+        # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
+        exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
+        may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
+        # No checksum covers the messages of a stream, which pieces are. Neither do they have a place for a file.
+        self._pieces_from = 0.0 if may_use_pieces and not (options.get("checksum") or fills_file) else math.inf
+        self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
+        self._is_bare = not (options or self._may_get_huge or caller._hooks)
+
+    @property
+    def has_deadline(self) -> bool:
+        return self._caller._has_deadline(self._options)
+
+    def _encode(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], streams: list[Any] | None = None
+    ) -> tuple[bytes, dict[str, Array]]:
+        """Encodes the arguments, except for the one that the client streams, which it adds to `streams`."""
+        positional = self._signature.positional
+        if len(args) > len(positional):
+            raise TypeError(f"{self.path} takes {len(positional)} positional arguments here: name the others")
+        arguments = {positional[index]: value for index, value in enumerate(args)}
+        if kwargs:
+            arguments |= kwargs
+            if len(arguments) < len(args) + len(kwargs):
+                raise TypeError(f"{self.path} has got an argument both by position and by name")
+        if self._declared is not None:
+            arguments |= {name: it for name, it in self._declared.defaults.items() if name not in arguments}
+        if streams is not None:
+            if (name := self._signature.upload) not in arguments:
+                raise TypeError(f"{self.path} needs the argument {name!r}")
+            streams.append(arguments.pop(name))
+
+        try:
+            # `into` may name `bytes` of the result, which must then be arrays.
+            return self._signature.encode_arguments(arguments, self._into is None)
+        except TypeError as error:
+            _name_tensor(error, arguments)
+            raise
+
+    def start(
+        self, args: tuple[Any, ...], kwargs: dict[str, Any], is_deferred: bool = False
+    ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
+        """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result.
+
+        `is_deferred` says that the caller goes on during the call, and so may change the arrays that it has passed.
+        """
+        channel = self._caller._native or self._caller._reopen()
+        message, arrays = self._encode(args, kwargs)
+        packed = _native.pack(arrays) if arrays else None
+        if self._is_bare and (packed or not arrays):
+            return channel.call(self.path, message, None, parent(), packed), None
+        if (hooks := self._caller._hooks) is None:
+            return self._start(channel, message, arrays, packed, is_deferred, self._options)
+        steps = functools.partial(self._as_steps, channel, message, arrays, packed, is_deferred)
+        return hooks.around(channel, self.path, self._options, steps)
+
+    def _as_steps(self, *arguments: Any) -> Steps[Any]:
+        """Takes the arguments of `_start`, and gives the call's result."""
+        call = self._start(*arguments)
+        return self.decode((yield call[0]), call[1]) if isinstance(call, tuple) else (yield from call)
+
+    def _start(
+        self,
+        channel: _native.Channel,
+        message: bytes,
+        arrays: dict[str, Array],
+        packed: _native.Packed | None,
+        is_deferred: bool,
+        options: CallOptions,
+    ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
+        if is_deferred and packed is None and not self._lends:
+            arrays = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(arrays).items()}
+        into = None if self._into is None else to_targets(self._into)
+        uploads = packed is None and bool(arrays) and _needs_pieces(arrays)
+        downloads = self._may_get_huge
+        if into:
+            downloads = _needs_pieces(into) or (downloads and not all(map(_arrays.is_native, into.values())))
+        if (uploads or downloads) and time.monotonic() >= self._pieces_from:
+            opening = Prepared({**options, "send": None if uploads else arrays}, CALL_OPTIONS)
+            if opening.timeout is None:
+                # The channel's own timeout would end when the stream is open.
+                opening.timeout = self._caller._settings.timeout
+            call = self._in_pieces(channel, parent(), options, opening, message, arrays, into, uploads)
+            return self._caller._owning(into, call, opening) if into else call
+
+        prepared = self._prepare(options, None if packed else arrays, into)
+        if into and prepared:
+            return self._caller._owning(into, self._whole(channel, parent(), prepared, message, packed), prepared)
+        if _device.in_use and prepared and prepared.has_devices():
+            return self._whole(channel, parent(), prepared, message)
+        return channel.call(self.path, message, prepared, parent(), packed), prepared
+
+    def _whole(
+        self,
+        channel: _native.Channel,
+        served: _native.Request | None,
+        prepared: Prepared | None,
+        message: bytes,
+        packed: _native.Packed | None = None,
+    ) -> Steps[Any]:
+        if not (_device.in_use and prepared and prepared.has_devices()):
+            return self.decode((yield channel.call(self.path, message, prepared, served, packed)), prepared)
+
+        yield from self._caller._stage(prepared, served)
+        reply = yield from receive_response(
+            (yield channel.call(self.path, message, prepared, served, packed)), prepared
+        )
+        return self.result_of(reply)
+
+    def _prepare(
+        self, options: CallOptions, send: dict[str, Array] | None, into: dict[str, Array] | None
+    ) -> Prepared | None:
+        if not (options or send or into):
+            return None
+        if send:
+            _arrays.check_frame(send, bad_request)
+
+        prepared = Prepared({**options, "send": send} if send else options, CALL_OPTIONS)
+        if into:
+            prepared.receive_into(into)
+        return prepared
+
+    def decode(self, response: Response, prepared: Prepared | None) -> Any:
+        message, parts, _ = response
+        try:
+            if prepared is not None and prepared.into:
+                if parts is not None and parts[2] and prepared.has_landed(_layout.find(parts[0]), parts[2]):
+                    arrays = prepared.into
+                else:
+                    arrays = Reply(message, unpack_response(parts, prepared, message)).arrays
+            elif parts is not None:
+                arrays = _layout.unpack(parts[0], parts[1])
+            else:
+                arrays = {}
+            return self._signature.result(message, arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+
+    def _in_pieces(
+        self,
+        channel: _native.Channel,
+        served: _native.Request | None,
+        options: CallOptions,
+        opening: Prepared,
+        message: bytes,
+        arrays: dict[str, Array],
+        into: dict[str, Array] | None,
+        uploads: bool,
+    ) -> Steps[Any]:
+        request = Outgoing(message, arrays, self._caller._settings.max_message, "channel") if uploads else None
+        if _device.in_use and _device.among([*arrays.values(), *(into or {}).values()]):
+            yield from self._caller._stage(opening, served, sources=arrays.values() if uploads else (), into=into)
+
+        sender, pieces = _native.pipe()
+        try:
+            replies, *_ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
+        except Unimplemented as error:
+            # A handler may raise this too, and must not run twice.
+            if SUFFIX not in error.message:
+                raise
+            self._pieces_from = time.monotonic() + _ASK_AGAIN
+        else:
+            return (yield from self._exchange(request, sender, replies, into))
+
+        if prepared := self._prepare(options, arrays, into):
+            prepared.claim = opening.claim
+        return (yield from self._whole(channel, served, prepared, message))
+
+    def _exchange(
+        self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None
+    ) -> Steps[Any]:
+        batches = replies.batches()
+        try:
+            # If the server stops reading, its reply says why.
+            if request is not None and (yield from request.send(sender, batches, replies)):
+                sender.finish()
+
+            response = yield from Incoming.begin(replies, batches, self._caller._settings.max_message, "channel")
+            if into:
+                response.place(into, "response")
+            yield from response.read()
+            yield from response.end()
+            return self._signature.result(response.message, response.arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+        finally:
+            replies.close()
+            sender.fail((_errno.ECANCELED, "the caller has given up", []))
+
+    def encode_opening(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
+        """The call of a method that streams."""
+        message, arrays = self._encode(args, kwargs)
+        return message, {**self._options, "send": arrays} if arrays else self._options
+
+    def encode_upload(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, CallOptions]:
+        """Returns the iterable that the client streams, and the options of a call that has the other arguments."""
+        streams: list[Any] = []
+        message, arrays = self._encode(args, kwargs, streams)
+        options: CallOptions = {**self._options, "send": {**arrays, ARGUMENTS: message}}
+        if self._into is not None:
+            options["into"] = self._into
+        return streams[0], options
+
+    def encode_request(self, item: Any) -> Encoded:
+        return cast(TypedSignature, self._signature).encode_request(item)
+
+    def result_of(self, reply: Reply[bytes]) -> Any:
+        try:
+            return self._signature.result(reply.message, reply.arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+
+    def decode_item(self, item: _native.Unread) -> Any:
+        try:
+            return self._signature.decode_item(item)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+
+
+class Proxy:
+    """Has a bound function for each public method of a class."""
+
+    def __init__(self, bind: Callable[..., Any], interface: Any, name: str, options: CallOptions):
+        if not isinstance(interface, type):
+            raise TypeError(f"a proxy needs a class or a Protocol, not {interface!r}")
+        self._arguments = (bind, interface, name, options)
+
+        check_names(options, CALL_OPTIONS - PAYLOAD_OPTIONS)
+        for_streams = {key: value for key, value in options.items() if key in STREAM_OPTIONS}
+        for member in public_methods(interface):
+            # Binding the function to anything removes `self` from its signature.
+            method = _Declared(f"{name}/{member}", types.MethodType(getattr(interface, member), interface))
+            setattr(self, member, bind(method, **(for_streams if method._signature.is_stream else options)))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Proxy, self._arguments

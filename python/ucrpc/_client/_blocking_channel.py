@@ -1,0 +1,357 @@
+"""The blocking channel."""
+
+import contextvars
+import copy
+import functools
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
+
+from .. import _native
+from .._arrays import _device, _layout
+from .._arrays import _ndarrays as _arrays
+from .._codec._stream_items import Attached, Decoder, Encoded, encode_item, raw_message, with_attachment
+from .._core import _sans_io as _steps
+from .._core._errors import RpcError
+from .._core._file import File, for_writing
+from .._core._futures import Started
+from .._core._reactor import finish
+from .._core._threads import start_thread
+from .._core._tracebacks import releasing_arrays
+from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from .._payload._received import Answered, Contents, Reply, Route, unpack_response
+from .._server._service import Method
+from ._base_channel import Caller, Producer, claim_for, not_a_message, parent
+from ._binding import Binding, Proxy
+from ._interceptors import Interception
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+_encode_raw = functools.partial(encode_item, raw_message)
+
+
+class Stream(Answered, Iterator[T_co]):
+    """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
+
+    Closing or dropping it cancels the call. Its properties are those of the response that opened it.
+    A closed stream has no more items, and a failed one raises at each read. In a forked child, it raises `Unavailable`.
+    A message with an attachment fails the stream with `FailedPrecondition`, unless `with_attachments` or `write_to`
+    reads it.
+    """
+
+    def __init__(
+        self,
+        messages: _native.Receiver,
+        contents: Contents | None,
+        decode: Decoder[T_co],
+        producer: Producer | None,
+        route: Route | None = None,
+        interception: Interception | None = None,
+    ):
+        self._messages = messages
+        self._contents = contents
+        self._decode = decode
+        self._producer = producer
+        self._route = route
+        self._interception = interception
+        # The native stream wakes only its last reader.
+        self._reading = threading.Lock()
+
+    def __next__(self) -> T_co:
+        try:
+            # In a forked child this raises, whereas the lock might stay taken for ever.
+            ready = self._messages.ready()
+            with self._reading:
+                ready.wait()
+                message = self._messages.pop()
+        except RpcError as error:
+            self._end(error)
+            raise
+        if message is None:
+            self._end(None)
+            raise StopIteration
+
+        value = self._decode(message)
+        if message.has_attachment:
+            self._end(refusal := self._messages.refuse_attachment())
+            raise refusal
+        return value
+
+    def _end(self, error: RpcError | None) -> None:
+        if self._interception is not None:
+            self._interception.end(error)
+        if error is not None and self._producer is not None:
+            self._producer.raise_error()
+
+    def with_attachments(self) -> "Stream[tuple[T_co, memoryview]]":
+        """Returns a view of this stream that gives each message with its attachment, which is like `attachment`."""
+        view: Stream[Any] = copy.copy(self)
+        view._decode = functools.partial(with_attachment, self._decode)
+        return view
+
+    def write_to(self, file: File) -> int:
+        """Writes the attachments of all remaining messages to `file`, and returns the number of their bytes.
+
+        The messages themselves are dropped, so one with content and no attachment raises `FailedPrecondition`. If this
+        raises after it has begun, the call is cancelled, and each further read raises. Closing the stream before its
+        end makes this raise `Cancelled`.
+        """
+        try:
+            writing = self._messages.write_to(for_writing(file))
+            with self._reading:
+                written: int = writing.wait()
+        except RpcError as error:
+            self._end(error)
+            raise
+        self._end(None)
+        return written
+
+    def close(self) -> None:
+        """Cancels the call unless it has ended. Any thread may do this."""
+        try:
+            # A reader that waits would otherwise take the closing for the stream's end, and report a success.
+            if self._interception is not None:
+                self._interception.cancel()
+        finally:
+            self._messages.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
+    """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
+
+    def send_all() -> None:
+        try:
+            if all(sending is None or sending.wait() for sending in map(producer.sender.send_at_once, requests)):
+                producer.sender.finish()
+        except BaseException as error:
+            producer.fail(error)
+
+    context = contextvars.copy_context()
+    start_thread("ucrpc-send", lambda: context.run(send_all))
+
+
+def _start(binding: Binding, /, *args: Any, **kwargs: Any) -> Started:
+    """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
+    call = binding.start(args, kwargs, is_deferred=True)
+    if not isinstance(call, tuple):
+        return _steps.start(call), binding.has_deadline
+    call[0].start()
+    return _result_of(*call, binding), binding.has_deadline
+
+
+async def _result_of(op: _native.Op, prepared: Prepared | None, binding: Binding) -> Any:
+    return binding.decode(await finish(op), prepared)
+
+
+def _snapshots(options: CallOptions) -> CallOptions:
+    """Copies what a call sends, so that its caller may change that while the call runs."""
+    copied = options.copy()
+    if (send := options.get("send")) is not None:
+        copied["send"] = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(send).items()}
+    if (attachment := options.get("attachment")) is not None and not isinstance(attachment, File):
+        copied["attachment"] = _arrays.snapshot(_arrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
+    return copied
+
+
+class Channel(Caller):
+    """Carries blocking calls to a server, to a list of its replicas, or to a cluster such as "dns://store:8000".
+
+    The first call connects it, and it reconnects by itself, also in a forked child. Any thread may use it. Ctrl-C
+    cancels a call. Wrong arguments raise `TypeError` or `ValueError`. `ChannelOptions` describes the keyword arguments.
+
+    A pickle of it has its settings, including `credentials`, `interceptors` and the paths of `tls`. Under gevent, a
+    call blocks the other greenlets of its thread, so use gevent's thread pool there, instead of `ucrpc.future`.
+    """
+
+    def call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Reply[bytes]:
+        """Calls "package.Service/Method" with a serialized message."""
+        native = self._native or self._reopen()
+        if type(message) is not bytes:
+            raise not_a_message(message)
+        if not options and self._hooks is None:
+            body, parts, route = native.call(method, message, None, parent()).wait()
+            return Reply(body, None if parts is None else unpack_response(parts, None), route)
+        with releasing_arrays:
+            return self._call(method, message, options)
+
+    def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        if self._hooks is not None:
+            return _steps.run(self._hooked(method, message, options))
+        native = self._native or self._reopen()
+        prepared = Prepared(options, CALL_OPTIONS)
+        if _device.in_use and prepared.has_devices():
+            return _steps.run(self._exchange(method, message, prepared))
+
+        claim = claim_for(prepared.into, prepared) if prepared.into else None
+        try:
+            if claim is not None and claim.is_waiting:
+                _steps.run(self._wait_for(claim, prepared))
+            body, parts, route = native.call(method, message, prepared, parent()).wait()
+            return Reply(body, unpack_response(parts, prepared, body), route)
+        finally:
+            if claim is not None:
+                claim.release()
+
+    def _starter(self, function: object) -> Callable[..., Started] | None:
+        """The way in which `future` starts a method of this channel."""
+        return self._start_call if function is Channel.call else None
+
+    def _start_call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Started:
+        if type(message) is not bytes:
+            raise not_a_message(message)
+        call = self._hooked(method, message, options if options.get("lend") else _snapshots(options))
+        return _steps.start(call), self._has_deadline(options)
+
+    def upload(
+        self, method: str, messages: Iterable[bytes | Attached[bytes] | File], **options: Unpack[CallOptions]
+    ) -> Reply[bytes]:
+        """Streams serialized messages to a method that answers with one. Another thread iterates over them."""
+        with releasing_arrays:
+            return self._upload(method, map(_encode_raw, messages), options)
+
+    def open(
+        self,
+        method: str,
+        message: bytes | Iterable[bytes | Attached[bytes] | File] = b"",
+        **options: Unpack[StreamOptions],
+    ) -> Stream[bytes]:
+        """Calls a method that streams serialized messages. If the client streams too, `message` is an iterable."""
+        request = message if isinstance(message, bytes) else map(_encode_raw, message)
+        with releasing_arrays:
+            return self._open(method, request, _native.Unread.read, cast(CallOptions, options))
+
+    def _upload(self, method: str, requests: Iterator[Encoded], options: CallOptions) -> Reply[bytes]:
+        producer = Producer()
+        try:
+            return _steps.run(self._hooked(method, producer.messages, options, lambda: _produce(requests, producer)))
+        except RpcError:
+            producer.raise_error()
+            raise
+        finally:
+            producer.messages.close()
+
+    def _open(
+        self, method: str, request: bytes | Iterator[Encoded], decode: Decoder[T], options: CallOptions
+    ) -> Stream[T]:
+        native = self._native or self._reopen()
+        if self._hooks is None:
+            return self._new_stream(native, method, request, decode, options, None)
+        return self._hooks.opening(
+            native, method, options, functools.partial(self._new_stream, native, method, request, decode)
+        )
+
+    def _new_stream(
+        self,
+        native: _native.Channel,
+        method: str,
+        request: bytes | Iterator[Encoded],
+        decode: Decoder[T],
+        options: CallOptions,
+        interception: Interception | None,
+    ) -> Stream[T]:
+        prepared = Prepared(options, STREAM_OPTIONS)
+        if prepared.has_devices():
+            _steps.run(self._stage(prepared, parent(), streams=True))
+
+        if isinstance(request, bytes):
+            messages, parts, route = native.open(method, request, prepared, parent()).wait()
+            return Stream(messages, unpack_response(parts, None), decode, None, route, interception)
+        producer = Producer()
+        _produce(request, producer)
+        try:
+            messages, parts, route = native.open(method, producer.messages, prepared, parent()).wait()
+        finally:
+            producer.messages.close()
+        return Stream(messages, unpack_response(parts, None), decode, producer, route, interception)
+
+    @overload
+    def bind(self, method: Method[P, Coroutine[Any, Any, T]], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    @overload
+    def bind(
+        self, method: Method[P, Iterator[T] | AsyncIterator[T]], **options: Unpack[CallOptions]
+    ) -> Callable[P, Stream[T]]: ...
+    @overload
+    def bind(self, method: Method[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    @overload
+    def bind(self, method: str, **options: Unpack[CallOptions]) -> Callable[..., Any]: ...
+    @overload
+    def bind(self, method: Callable[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    def bind(self, method: Callable[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
+        """Returns a function that calls a method of a `Service` on the server, with these options.
+
+        A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
+        A method of a proxy keeps the proxy's other options. The function returns only the result, without metadata.
+        """
+        return self._bind(Binding(self, method, options))
+
+    def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., Stream[Any]]:
+        """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
+        return self._bind(Binding(self, method, cast(CallOptions, options), is_stream=True))
+
+    def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
+        """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
+
+        It takes the options of `bind`. All its methods block, and `ucrpc.future` starts one without waiting.
+        A call sends the class's default arguments. Write `...` as the default to leave one to the server.
+        """
+        return cast(T, Proxy(self.bind, interface, name, options))
+
+    def _bind(self, binding: Binding) -> Callable[..., Any]:
+        def remote(*args: Any, **kwargs: Any) -> Any:
+            # Unlike `with`, this costs nothing unless the call fails.
+            try:
+                return self._invoke(binding, args, kwargs)
+            except BaseException:
+                with releasing_arrays:
+                    raise
+
+        vars(remote)["_ucrpc_binding"] = binding
+        if not (binding.is_stream or binding.uploads):
+            vars(remote)["_ucrpc_start"] = functools.partial(_start, binding)
+        return remote
+
+    def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        if binding.uploads:
+            items, options = binding.encode_upload(args, kwargs)
+            requests = map(functools.partial(encode_item, binding.encode_request), items)
+            if binding.is_stream:
+                return self._open(binding.path, requests, binding.decode_item, options)
+            return binding.result_of(self._upload(binding.path, requests, options))
+        if binding.is_stream:
+            message, options = binding.encode_opening(args, kwargs)
+            return self._open(binding.path, message, binding.decode_item, options)
+
+        call = binding.start(args, kwargs)
+        if isinstance(call, tuple):
+            return binding.decode(call[0].wait(), call[1])
+        return _steps.run(call)
+
+    def connect(self) -> None:
+        """Waits until a connection is open that uses the fastest transport of both sides.
+
+        Without this, the first calls to an `auto://` address may travel over TCP.
+        """
+        self._connected().wait()
+
+    def close(self, *, cancel: bool = False) -> None:
+        """Refuses further calls. The connections close when the calls and streams in flight have ended.
+
+        With `cancel`, those calls and streams raise `Cancelled` in every thread, and their handlers are cancelled. This
+        does not wait for them, so the arrays of a call are free only when that call has raised. It also works after an
+        earlier `close`. The end of a `with` block closes without `cancel`.
+        """
+        self._close(cancel)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()

@@ -1,0 +1,97 @@
+"""What a channel does in Python for each call: it renews its token, adds its metadata, and runs its interceptors."""
+
+import dataclasses
+from collections.abc import Callable
+from typing import Self, TypeVar
+
+from .. import _native
+from .._core import _metadata
+from .._core._sans_io import Steps
+from .._payload._options import CallOptions, ChannelOptions
+from ._interceptors import ClientCall, ClientInterceptor, Interception
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Hooks:
+    token: Callable[[], bytes] | None
+    metadata: dict[str, str | bytes]
+    interceptors: tuple[ClientInterceptor, ...]
+
+    @classmethod
+    def take(cls, options: ChannelOptions) -> Self | None:
+        """Removes the options that the native module does not know. Returns `None` if calls need none of them."""
+        token = options.get("credentials")
+        if callable(token):
+            del options["credentials"]
+        else:
+            token = None
+
+        metadata = _metadata.to_dict(options.pop("metadata", None) or {})
+        _metadata.encode(metadata)
+        given = options.pop("interceptors", None) or ()
+        if callable(given) or not all(map(callable, interceptors := tuple(given))):
+            raise TypeError("interceptors must be a list of functions")
+        return cls(token, metadata, interceptors) if token is not None or metadata or interceptors else None
+
+    def credentials(self) -> bytes | None:
+        """Asks for the current token. Returns `None` if the channel's credentials are not a function."""
+        if self.token is None:
+            return None
+        if not isinstance(token := self.token(), bytes):
+            raise TypeError(f"the function for credentials must return bytes, not {type(token).__name__}")
+        return token
+
+    def renew(self, channel: _native.Channel) -> None:
+        if (token := self.credentials()) is not None:
+            channel.set_credentials(token)
+
+    def begin(
+        self, channel: _native.Channel, method: str, options: CallOptions
+    ) -> tuple[CallOptions, Interception | None]:
+        """Returns the options with which the call must start, and what must learn of its end."""
+        self.renew(channel)
+        call = ClientCall(self.metadata | _metadata.to_dict(options.get("metadata") or {}), options.get("timeout"))
+        interception = Interception(self.interceptors, method.removeprefix("/"), call) if self.interceptors else None
+        return {**options, "metadata": call.metadata, "timeout": call.timeout}, interception
+
+    def around(
+        self, channel: _native.Channel, method: str, options: CallOptions, start: Callable[[CallOptions], Steps[T]]
+    ) -> Steps[T]:
+        """Runs a call that gets one message."""
+        options, interception = self.begin(channel, method, options)
+        if interception is None:
+            return (yield from start(options))
+
+        try:
+            result = yield from start(options)
+        except GeneratorExit:
+            interception.cancel()
+            raise
+        except BaseException as error:
+            interception.end(error)
+            raise
+        interception.end()
+        return result
+
+    def opening(
+        self,
+        channel: _native.Channel,
+        method: str,
+        options: CallOptions,
+        start: Callable[[CallOptions, Interception | None], T],
+    ) -> T:
+        """Makes a stream, which takes over the interception."""
+        options, interception = self.begin(channel, method, options)
+        if interception is None:
+            return start(options, None)
+
+        try:
+            return start(options, interception)
+        except Exception as error:
+            interception.end(error)
+            raise
+        except BaseException:
+            interception.cancel()
+            raise

@@ -1,0 +1,349 @@
+"""Converts between a program's values and JSON with arrays, for typed services.
+
+msgspec does the work, and the hooks here add arrays, tensors, Arrow's data, paths and pydantic's models. Only the
+receiver's own annotations choose the classes. torch, pyarrow and pydantic are used only if the program imports them.
+"""
+
+import array
+import collections
+import dataclasses
+import enum
+import functools
+import inspect
+import mmap
+import operator
+import pathlib
+import sys
+import types
+import typing
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+from typing import Any
+
+import msgspec
+import msgspec.inspect as kinds
+import numpy as np
+
+from .. import _native
+from .._arrays import _arrow, _dlpack, _dtypes
+from .._arrays import _ndarrays as _arrays
+from .._arrays._cursor import have_same_bytes
+from .._arrays._device import OnDevice
+from .._arrays._dtypes import Array
+from .._arrays._layout import Malformed
+from . import _json, _unset
+from ._pydantic_models import restorer_of
+from ._records import Reader
+from ._type_tree import has_post_init, is_model
+from ._unset import NOTHING, Unset
+
+_SCALARS: tuple[type, ...] = (str, bytes, int, float)
+_BYTES = (bytes, bytearray, memoryview)
+_UNCHANGED = (*_BYTES, np.ndarray, OnDevice)
+# Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
+_NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
+
+# NumPy's scalars, and the types of Python that they travel as.
+_NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}
+
+# The keys that come back from a JSON object as they were.
+_KEYS = (
+    kinds.AnyType,
+    kinds.StrType,
+    kinds.IntType,
+    kinds.FloatType,
+    kinds.EnumType,
+    kinds.LiteralType,
+    kinds.UUIDType,
+    kinds.DateType,
+    kinds.DateTimeType,
+)
+
+_WITH_ARRAYS = (kinds.AnyType, kinds.CustomType, kinds.BytesType, kinds.ByteArrayType, kinds.MemoryViewType)
+
+
+def is_tensor(kind: Any) -> bool:
+    return kind is getattr(sys.modules.get("torch"), "Tensor", ())
+
+
+def scalar_type(hint: Any) -> type | None:
+    """The type of the elements in an annotation such as `NDArray[np.float32]`."""
+    origin = typing.get_origin(hint) or hint
+    if isinstance(origin, type) and issubclass(origin, np.generic):
+        return origin
+    is_union = origin in (typing.Union, types.UnionType)
+    return None if is_union else next(filter(None, map(scalar_type, typing.get_args(hint))), None)
+
+
+def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
+    """The JSON, and the arrays that it refers to."""
+    return _native.encode(value, simplifier, key_text)[:2]
+
+
+def key_text(key: Any) -> str:
+    """For `_native.encode`."""
+    return _json.key_text(next(iter(_to_builtins({key: None}))))
+
+
+@functools.lru_cache(maxsize=1024)
+def simplifier(kind: Any) -> Callable[[Any], Any]:
+    """For `_native.encode`: what turns an instance into one of JSON's types, `bytes` or an array. Its members stay.
+
+    msgspec gets no containers, because it would silently merge keys and drop attributes inside them.
+    """
+    if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
+        return _arrays.to_array
+    if _arrow.is_arrow(kind):
+        return _arrow.to_array
+    if issubclass(kind, enum.Enum):
+        return operator.attrgetter("value")
+    if issubclass(kind, msgspec.Struct):
+        return Reader(kind, are_alike).struct
+    if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
+        return Reader(kind, are_alike).fields
+    if is_model(kind):
+        return _dumper(kind)
+    if hasattr(kind, "__attrs_attrs__"):
+        return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
+    if issubclass(kind, Mapping):
+        return dict
+    is_whole = issubclass(kind, _NO_CONTAINERS) or hasattr(kind, "__dlpack__")
+    return list if issubclass(kind, Sequence | Set) and not is_whole else _to_builtins
+
+
+def _to_builtins(value: Any) -> Any:
+    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+
+
+def _dumper(kind: Any) -> Callable[[Any], Any]:
+    """Calls the serializer directly unless the class overrides `model_dump`, which would double the time."""
+    overrides = kind.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
+
+    def dump(model: Any) -> Any:
+        to_python = kind.model_dump if overrides else kind.__pydantic_serializer__.to_python
+        dumped = to_python(model, by_alias=False, round_trip=True)
+        _native.note_unset(model, dumped, _OPENER)
+        return dumped
+
+    return dump
+
+
+# With `simplifier`, the dataclasses inside a model are checked for attributes that its dump has lost.
+_OPENER = _unset.opener(lambda value: simplifier(value.__class__)(value))
+
+
+def _simplify(value: Any) -> Any:
+    if isinstance(value, np.generic) and (value.dtype.kind in "biufSU" or value.dtype.name in _dtypes.EXTENDED):
+        return value.item()
+    if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
+        return _arrays.to_array(value)
+    if isinstance(value, pathlib.PurePath) or type(value).__module__ == "pydantic.networks":
+        return str(value)
+
+    for scalar in _SCALARS:
+        if isinstance(value, scalar):
+            return scalar(value)
+    if hasattr(value, "get_secret_value"):
+        raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
+    raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
+
+
+def are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
+    """Compares the state of objects that need not have an `__eq__`. Those that hide it, such as locks, are alike."""
+    if are_equal(sent, got):
+        return True
+    if type(sent) is not type(got) or depth == 0:
+        return False
+    if isinstance(sent, list | tuple | dict):
+        ours, theirs = (it.items() if isinstance(it, dict) else it for it in (sent, got))
+        return len(sent) == len(got) and all(are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
+    if _defines_equality(type(sent)):
+        return have_one_form(sent, got)
+
+    try:
+        states = [it.__reduce_ex__(4)[1:3] for it in (sent, got)]
+    except TypeError:
+        return True
+    return are_alike(states[0], states[1], depth - 1)
+
+
+def are_equal(sent: Any, got: Any) -> bool:
+    try:
+        return sent is got or (sent == got) is True
+    except (ValueError, TypeError, RuntimeError, ArithmeticError):
+        # Arrays inside have no truth value.
+        return False
+
+
+def have_one_form(sent: Any, got: Any) -> bool:
+    """This holds for NaN and for arrays, and for a default such as a string in a field of paths."""
+    try:
+        forms = [encode(it) for it in (sent, got)]
+    except (TypeError, ValueError):
+        # Only the model's own serializers know this class, and it may not compare by value.
+        return type(sent) is type(got) and not _defines_equality(type(sent))
+    (message, ours), (other_message, theirs) = forms
+    return message == other_message and all(map(_have_one_content, ours.values(), theirs.values()))
+
+
+def _defines_equality(kind: type) -> bool:
+    return any("__eq__" in vars(it) for it in kind.__mro__[:-1])
+
+
+def _have_one_content(ours: Array, theirs: Array) -> bool:
+    """Tensors on a device are compared only by their forms, because reading one would block."""
+    if (ours.dtype, ours.shape) != (theirs.dtype, theirs.shape):
+        return False
+    return isinstance(ours, OnDevice) or isinstance(theirs, OnDevice) or have_same_bytes(ours, theirs)
+
+
+class Converter:
+    """Makes the values of one annotation. Raises `TypeError` if no message could satisfy that."""
+
+    def __init__(self, hint: Any, what: str):
+        self.hint = hint
+        try:
+            parts = list(_parts(kinds.type_info(hint), set()))
+            for part in parts:
+                _check(part)
+        except (NameError, TypeError) as error:
+            remedy = " A union of models can be a field of another model." if "custom type" in str(error) else ""
+            remedy += " A Service with typed=False ignores such annotations."
+            raise TypeError(
+                f"{what} cannot arrive as {inspect.formatannotation(hint)}: {str(error).rstrip('.')}.{remedy}"
+            ) from None
+
+        self.has_models = any(is_model(getattr(it, "cls", None)) for it in parts)
+        has_arrow = any(_arrow.is_arrow(getattr(it, "cls", None)) for it in parts)
+        self.may_copy = self.has_models or has_arrow or any(isinstance(it, kinds.ByteArrayType) for it in parts)
+        """Each reference to an array may become a copy of it, or cost its validation."""
+        has_classes = any(isinstance(it, kinds.DataclassType | kinds.StructType) for it in parts)
+        self.runs_code = self.has_models or has_arrow or has_classes
+        """pyarrow, a validator or a `__post_init__` may see the values."""
+        classes = (it.cls for it in parts if isinstance(it, kinds.DataclassType | kinds.StructType))
+        self.has_post_init = any(has_post_init(typing.get_origin(it) or it) for it in classes)
+        self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
+
+        # Values of this type need no conversion, unless they are arrays with other elements.
+        is_array = isinstance(parts[0], kinds.CustomType) and parts[0].cls is np.ndarray
+        self._ready = np.ndarray if is_array else hint if hint in _SCALARS else None
+        self._elements = scalar_type(hint) if is_array else None
+        # Neither do lists whose innermost items all have this type.
+        self._items, self._depth = _innermost(hint)
+        # pydantic validates a whole list of these models in one call.
+        items = typing.get_args(hint) if typing.get_origin(hint) in (list, Sequence) else ()
+        self._model = items[0] if items and is_model(items[0]) else None
+
+    def convert(self, plain: Any, unset: Unset) -> Any:
+        """Raises `Malformed` if the value does not fit."""
+        if type(plain) is self._ready and (self._ready is not np.ndarray or self._has_elements(plain)):
+            return plain
+        if self._items is not None and _native.is_list_of(plain, self._items, self._depth):
+            return plain
+
+        try:
+            if self._model is not None and type(plain) is list and not _fields_with_tensors(self._model):
+                return restorer_of(self._model).restore_list(plain, unset)
+            return _convert(plain, self.hint, unset)
+        except IndexError:
+            # msgspec takes an array for a mapping, and looks up fields in it.
+            raise Malformed("Expected `object`, got an array") from None
+        except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
+            raise Malformed(str(error)) from None
+
+    def _has_elements(self, plain: Array) -> bool:
+        return plain.dtype.names is None if self._elements is None else plain.dtype.type is self._elements
+
+
+def _innermost(hint: Any) -> tuple[type | None, int]:
+    """For an annotation such as `list[list[int]]`, the type that needs no conversion, and the number of lists."""
+    depth = 0
+    while typing.get_origin(hint) is list and typing.get_args(hint):
+        [hint] = typing.get_args(hint)
+        depth += 1
+    kind = dict if hint == dict[str, Any] else hint
+    return kind if depth and kind in (*_SCALARS, dict) else None, depth
+
+
+def _parts(part: Any, seen: set[int]) -> Iterator[Any]:
+    """All types in msgspec's description of one, which may have cycles."""
+    if id(part) in seen or not isinstance(part, tuple | kinds.Type | kinds.Field):
+        return
+    seen.add(id(part))
+    yield part
+    for member in part if isinstance(part, tuple) else msgspec.structs.astuple(part):
+        yield from _parts(member, seen)
+
+
+def _check(part: Any) -> None:
+    if isinstance(part, kinds.DictType) and not isinstance(part.key_type, _KEYS):
+        raise TypeError("the keys of a dictionary must be strings, numbers or enums, of one type")
+    if not isinstance(part, kinds.CustomType) or part.cls in (object, np.ndarray):
+        return
+
+    kind = part.cls
+    if is_model(kind):
+        _check_pydantic()
+    elif _arrow.is_arrow(kind):
+        _arrow.check_version()
+    elif not (is_tensor(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
+        raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
+
+
+def _check_pydantic() -> None:
+    """It is no dependency, so pip does not check its version. An older one loses aliased fields in wrap validators."""
+    version = sys.modules["pydantic"].VERSION
+    if tuple(map(int, version.split(".")[:2])) < (2, 14):
+        raise TypeError(f"models need pydantic 2.14 or newer, not {version}: run pip install --upgrade pydantic")
+
+
+def _convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:
+    restore = functools.partial(_restore, unset=unset) if unset else _restore
+    return msgspec.convert(plain, hint, builtin_types=_BYTES, str_keys=True, dec_hook=restore)
+
+
+def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
+    """msgspec refuses a result that is no instance of the annotation."""
+    kind = typing.get_origin(hint) or hint
+    if is_model(kind):
+        return restore_model(kind, plain, unset)
+    if issubclass(kind, pathlib.PurePath):
+        return kind(plain)
+    if kind in _NUMBERS:
+        with np.errstate(over="raise"):
+            number = kind(_convert(plain, _NUMBERS[kind]))
+        if number.item() != plain and not np.isnan(number):
+            raise ValueError(f"a {kind.__name__} cannot hold this number: send np.{kind.__name__}(number)")
+        return number
+    if not isinstance(plain, np.ndarray):
+        return plain
+
+    if plain.dtype.names and kind is not object:
+        if not _arrow.is_arrow(kind):
+            raise TypeError(f"Expected `{kind.__name__}`, got Arrow's data")
+        return _arrow.read(kind, plain)
+    if is_tensor(kind):
+        return _dlpack.to_torch(plain)
+    if (scalar := scalar_type(hint)) and not issubclass(plain.dtype.type, scalar):
+        raise TypeError(f"Expected an array of `{scalar.__name__}`, got one of `{plain.dtype}`")
+    return plain
+
+
+def restore_model(model: Any, plain: Any, unset: Unset) -> Any:
+    restorer = restorer_of(model)
+    hints = _fields_with_tensors(model) if isinstance(plain, dict) else {}
+    converted = {name: _convert(plain[name], hint, unset) for name, hint in hints.items() if name in plain}
+    return restorer.restore(plain, converted, unset)
+
+
+@functools.cache
+def _fields_with_tensors(model: Any) -> dict[str, Any]:
+    """The fields with tensors or Arrow's data. pydantic converts the other fields itself."""
+    return {name: it.annotation for name, it in model.model_fields.items() if _has_tensors(it.annotation, set())}
+
+
+def _has_tensors(hint: Any, seen: set[Any]) -> bool:
+    members: Any = typing.get_args(hint)
+    if is_model(hint) and hint not in seen:
+        seen.add(hint)
+        members = [field.annotation for field in hint.model_fields.values()]
+    return is_tensor(hint) or _arrow.is_arrow(hint) or any(_has_tensors(member, seen) for member in members)

@@ -1,0 +1,313 @@
+"""The options of channels and calls, and their forms for the native module."""
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Literal, TypeAlias, TypedDict
+
+import numpy as np
+
+from .. import _native
+from .._arrays import _device, _layout
+from .._arrays import _ndarrays as _arrays
+from .._arrays._dtypes import Array
+from .._arrays._ndarrays import ArrayLike
+from .._client._interceptors import ClientInterceptor
+from .._core import _metadata
+from .._core._file import File
+from .._native import Tls
+from ._targets import to_buffer, to_targets
+
+# Rust's default of 64 MiB would not fit the embedding matrix of a small model.
+MAX_MESSAGE = 1 << 30
+
+# Shorter attachments are copied into the caller's arrays after their description has been checked.
+_DIRECT_FROM = 64 << 10
+
+# What to write in place of the -1 that means no limit in grpcio.
+_INSTEAD_OF_NO_LIMIT = {
+    "max_message": "messages always have a limit, so write a number of bytes, such as max_message=64 << 30",
+    "max_concurrency": "write a number of calls, or max_concurrency=None for the default of 131,072",
+    "attempts": "write a number, such as attempts=4, or wait for the server with wait_for_ready=True",
+}
+
+
+class ChannelOptions(TypedDict, total=False):
+    """The keyword arguments of channels and of generated clients. Times are in seconds.
+
+    `timeout`: Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5. `None`
+      is no limit.
+
+    `tls`: Connects with TLS, and never without.
+
+    `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
+      `trust_network`. A function is called before each call, on the caller's thread, so it should return a cached
+      token. When the token changes, later calls use new connections, while running ones end on the old ones.
+
+    `metadata`: Sent with every call. A call's own entries replace those with the same key.
+
+    `interceptors`: Functions that enclose each call, with the first one outermost. `ClientCall` describes them.
+
+    `trust_network`: Lets credentials travel without TLS to any address.
+
+    `require_rdma`: Keeps all calls off TCP. They wait for RDMA or shared memory, or fail with the reason. By default,
+      the variable `UCRPC_REQUIRE` decides.
+
+    `balance`: How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses.
+
+    `attempts`: Attempts in total, including the first. Default: 4.
+
+    `retry`: By default, only calls that cannot have run are repeated. "retryable" repeats them after every
+      `Unavailable`.
+
+    `hedge`: Sends a second request for a repeatable call if there is no answer after this time.
+
+    `wait_for_ready`: Calls wait until their deadline while the server cannot be reached. By default they fail at once.
+
+    `outage_timeout`: Calls wait for so many seconds while the server's host cannot be reached, within their own timeout
+      and at most 600. Allow twice the longest outage. By default, calls fail after 2.3 s, or about 3 s on `tcp://`, and
+      streams alone wait for 30 s. `docs/outages.md` has the rules.
+
+    `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass
+      2 GiB. A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails
+      with `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for
+      metadata. A value above 1 GiB raises the receive quota of this channel or server to 8 GiB, as `docs/limits.md`
+      defines it.
+    """
+
+    timeout: float | None
+    tls: Tls | None
+    credentials: bytes | Callable[[], bytes] | None
+    metadata: _metadata.Metadata | None
+    interceptors: Sequence[ClientInterceptor]
+    trust_network: bool
+    require_rdma: bool | None
+    balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
+    attempts: int
+    retry: Literal["not_started", "retryable"]
+    hedge: float | None
+    wait_for_ready: bool
+    outage_timeout: float | None
+    max_message: int
+
+
+@dataclasses.dataclass(frozen=True)
+class ChannelSettings:
+    addresses: list[str]
+    timeout: float | None = 5.0
+    tls: Tls | None = None
+    credentials: bytes | None = dataclasses.field(default=None, repr=False)
+    balance: str | None = None
+    attempts: int = 4
+    retry: str = "not_started"
+    hedge: float | None = None
+    wait_for_ready: bool = False
+    max_message: int = MAX_MESSAGE
+    outage_timeout: float | None = None
+    trust_network: bool = False
+    require_rdma: bool | None = None
+
+
+class StreamOptions(TypedDict, total=False):
+    """The keyword arguments of a call that returns a stream.
+
+    `timeout`: Seconds until the call fails, including connecting, retries and the whole stream. `None` leaves it to the
+      channel, and `math.inf` lifts the channel's limit.
+
+    `metadata`: What the handler gets as `Context.metadata`: a mapping, or a list of pairs with distinct keys. Values
+      are strings, or `bytes` if the key ends in "-bin".
+
+    `send`: What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised.
+      Send dtypes of less than a byte as a view of `uint8`. New arrays arrive little-endian. The names and shapes in one
+      message may take 8 MiB.
+
+    `attachment`: What the handler gets as `Context.attachment`: the bytes of one buffer or `File`, without a name or a
+      dtype. Do not change them until the call has returned or raised. A call has either this or `send`.
+
+    `compression`: Compresses the request's message with "gzip", "lz4", "snappy" or "zlib". Arrays, attachments and the
+      messages of a stream are not compressed.
+
+    `checksum`: `True` protects the request's message and its arrays or attachment with CRC-32C. "message" protects only
+      the message, for brpc up to 1.17. The messages of a stream are not covered, so such a call never travels in
+      pieces, and must have less than 2 GiB.
+
+    `key`: With consistent hashing, calls with the same key go to the same server.
+
+    `repeatable`: The handler may run twice, so the call may be hedged, and repeated after a broken connection.
+    """
+
+    timeout: float | None
+    metadata: _metadata.Metadata | None
+    send: Mapping[str, ArrayLike] | None
+    attachment: ArrayLike | File | None
+    compression: Literal["gzip", "lz4", "snappy", "zlib"] | None
+    checksum: bool | Literal["message"]
+    key: str | bytes | None
+    repeatable: bool | None
+
+
+class CallOptions(StreamOptions, total=False):
+    """The keyword arguments of a call that returns one message. It also takes those of `StreamOptions`.
+
+    `into`: Receives the response's arrays with these names, whose dtypes and shapes must match, or it raises
+      `ValueError`. Do not use the arrays until the call has returned or raised. After an exception, their content is
+      arbitrary. If another call of this process receives into any of these bytes, this one waits within its deadline
+      before it is sent. `Service.method` says which calls share the memory of a handler instead. A server that stores
+      arrays must also keep the metadata `ucrpc-arrays`. Without it, the bytes fill only an `into` of one array, whose
+      dtype and shape nothing can check. In place of a dictionary, a contiguous buffer receives the bytes of the
+      response's attachment. It may be longer than those, and `Reply.attachment` is then the part that was filled. A
+      `File` receives them too, and `Reply.written` is then their number.
+
+    `lend`: `ucrpc.future` reads the arguments' arrays during the call instead of copying them first. Do not change them
+      until the future is done. Calls that wait never make that copy.
+    """
+
+    into: Mapping[str, ArrayLike] | ArrayLike | File | None
+    lend: bool
+
+
+def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:
+    if not options.keys() <= known:
+        raise TypeError(f"unknown option {min(options.keys() - known)!r}: there are {', '.join(sorted(known))}")
+
+
+def check_types(settings: Any, options: Mapping[str, object]) -> None:
+    """Compares options with the fields of the dataclass that they have filled, and refuses negative limits."""
+    for field in dataclasses.fields(settings):
+        if field.name in options:
+            kind: Any = field.type
+            # An integer also stands for a float.
+            if not isinstance(value := options[field.name], kind) and not (
+                type(value) is int and isinstance(0.0, kind)
+            ):
+                raise TypeError(f"{field.name} must be {inspect.formatannotation(kind)}, not {type(value).__name__}")
+            if field.name in _INSTEAD_OF_NO_LIMIT and isinstance(value, int) and value < 0:
+                raise ValueError(f"{field.name} cannot be {value}: {_INSTEAD_OF_NO_LIMIT[field.name]}")
+
+
+def with_description(
+    metadata: _metadata.Metadata | None, arrays: dict[str, Array], is_plain: bool = False
+) -> tuple[_metadata.Entries, list[Array | bytes]]:
+    """The metadata of a message that has these packed arrays, and the pieces of its attachment.
+
+    With `is_plain`, the only array is an attachment, and gets no description.
+    """
+    entries = _metadata.encode(metadata) if metadata else []
+    if not arrays:
+        return entries, []
+    if is_plain:
+        return entries, [*arrays.values()]
+
+    text, trailer = _layout.describe(arrays)
+    entries.append((_layout.ENCODED_KEY, text.encode()))
+    return entries, [*arrays.values(), trailer] if trailer else [*arrays.values()]
+
+
+def check_no_arrays(arrays: object) -> None:
+    """Raises if a message with an attachment also has `arrays`."""
+    if arrays:
+        raise ValueError("a message has either arrays or an attachment: send the attachment as one of the arrays")
+
+
+# The name of the compression, whether there is a checksum, and whether it covers the attachment.
+Protection: TypeAlias = tuple[str | None, bool, bool]
+
+
+def _protection(options: StreamOptions) -> Protection:
+    compression = options.get("compression")
+    if not isinstance(compression, str | None):
+        raise TypeError(f'compression must be a name such as "gzip", not {type(compression).__name__}')
+    checksum = options.get("checksum", False)
+    if checksum not in (False, True, "message"):
+        raise ValueError(f'checksum is {checksum!r}: use True, False or "message"')
+    return compression, bool(checksum), checksum != "message" and bool(checksum)
+
+
+class Prepared:
+    """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
+
+    __slots__ = (
+        "_expected",
+        "claim",
+        "has_buffer",
+        "into",
+        "is_lent",
+        "key",
+        "metadata",
+        "protection",
+        "repeatable",
+        "send",
+        "source_file",
+        "target_file",
+        "targets",
+        "timeout",
+    )
+
+    def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
+        check_names(options, known)
+        self.timeout = options.get("timeout")
+        self.repeatable = options.get("repeatable")
+        key = options.get("key")
+        self.key = key.encode() if isinstance(key, str) else key
+        self.protection = _protection(options) if "compression" in options or "checksum" in options else None
+
+        self.is_lent = False
+        self.source_file: _native.OpenFile | None = None
+        self.target_file: _native.OpenFile | None = None
+        arrays = {}
+        send = options.get("send")
+        if (attachment := options.get("attachment")) is not None:
+            check_no_arrays(send)
+            if isinstance(attachment, File):
+                self.source_file = attachment._for_reading()
+            else:
+                send = {_layout.PLAIN: attachment}
+        if send is not None:
+            arrays = _arrays.to_arrays(send)
+            if is_deferred:
+                arrays = {name: _arrays.packed_copy(it) for name, it in arrays.items()}
+            else:
+                arrays = {name: _arrays.packed(it) for name, it in arrays.items()}
+                self.is_lent = not all(map(_arrays.is_immutable, arrays.values()))
+        self.metadata, self.send = with_description(options.get("metadata"), arrays, attachment is not None)
+
+        self._expected = ("", b"")
+        self.into: dict[str, Array] | None = None
+        self.targets: list[Array] = []
+        self.claim: int | None = None
+        self.has_buffer = False
+        """`into` is one buffer for an attachment of any length that fits."""
+        if (into := options.get("into")) is None:
+            return
+        if type(into) is dict or isinstance(into, Mapping):
+            self.receive_into(to_targets(into))
+        elif isinstance(into, File):
+            self.target_file = into._for_writing()
+        else:
+            self.has_buffer = True
+            self.receive_into(to_buffer(into))
+
+    def receive_into(self, into: dict[str, Array]) -> None:
+        self.into = into
+        if _arrays.total_bytes(into) >= _DIRECT_FROM and all(map(_arrays.is_packed, into.values())):
+            self.targets = list(into.values())
+            self._expected = _layout.describe(into)
+            if trailer := self._expected[1]:
+                self.targets.append(np.empty(len(trailer), np.uint8))
+
+    def has_devices(self) -> bool:
+        """If so, the call needs `Caller._stage` and `receive_response`."""
+        return bool(_device.among([*self.send, *(self.into or {}).values()]))
+
+    def has_landed(self, description: str | None, length: int) -> bool:
+        """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""
+        text, trailer = self._expected
+        if description != text or length != sum([target.nbytes for target in self.targets]):
+            return False
+        return not trailer or self.targets[-1].tobytes() == trailer
+
+
+CALL_OPTIONS = CallOptions.__optional_keys__
+STREAM_OPTIONS = StreamOptions.__optional_keys__
+# A bound function has no such options, because its arguments are what it sends.
+PAYLOAD_OPTIONS = frozenset({"attachment", "send"})

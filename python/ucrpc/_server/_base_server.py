@@ -1,0 +1,219 @@
+"""What the blocking server and that for asyncio have in common: settings, routes and threads."""
+
+import asyncio
+import contextvars
+import dataclasses
+import functools
+import socket
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from typing import Any, TypeAlias, TypedDict
+
+from .. import _native
+from .._codec._decorators import is_async
+from .._core import _logging
+from .._core._errors import ResourceExhausted
+from .._core._threads import Thread, new_lock, start_thread
+from .._native import Tls
+from .._payload._options import MAX_MESSAGE, check_names, check_types
+from ._async_bridge import SpareLoop
+from ._chunked_calls import Pieces
+from ._context import Context
+from ._handler import Handler, Interceptor
+from ._runners import OnThread
+from ._service import Servable
+
+# The default time that running calls get when a server closes, in seconds. Kubernetes ends a container after 30.
+GRACE = 20.0
+# How long a server that closes waits for handlers after it has cancelled them, in seconds.
+LINGER = 2.0
+# Each plain handler of a stream takes a thread, and clients choose how many there are.
+_MAX_STREAM_THREADS = 256
+
+Endpoints: TypeAlias = str | socket.socket | Sequence[str | socket.socket]
+
+
+class ServerOptions(TypedDict, total=False):
+    """The keyword arguments of servers.
+
+    `workers`: How many threads run plain handlers at the same time, while others serve the connections. Default: 0. One
+      thread then reads the requests and runs their handlers in order, which is quickest for short ones. Beside an event
+      loop, plain handlers always get at least one worker.
+
+    `tls`: Serves over TLS. Clients on this host still move to shared memory.
+
+    `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call.
+      `ChannelOptions` has the errors.
+
+    `max_concurrency`: Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`.
+      Default: 131,072.
+
+    `authenticator`: Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler
+      would. It runs when a connection begins, and for each call of gRPC. After 10 s without a name, the client is
+      refused.
+
+    `reauthenticate`: The seconds after which the authenticator checks each connection again. A refusal stops its new
+      calls, and its running ones 20 s later. Default: 60. `None` suits tokens that work only once.
+
+    `interceptors`: Each gets the method's name and the context, and returns a context manager that encloses the
+      handler. The first is outermost. They may refuse the call or replace its exception, but cannot suppress that. A
+      plain one runs on the handler's thread or loop, so it must not block if that is a loop. An async one runs on the
+      server's loop, or on one that it starts for that, and the thread of a plain handler waits for it. Before the
+      handler, `Context.arrays` is empty in a call that travels in pieces.
+
+    `http`: Serves health checks and metrics on the same port, and status pages to clients on this host.
+
+    `grpc`: Also answers gRPC on the same port. That includes the health checks and metrics of `http`.
+
+    `reuse_port`: Sets `SO_REUSEPORT`, so that several processes listen on one port, and the kernel spreads the
+      connections.
+    """
+
+    workers: int
+    tls: Tls | None
+    max_message: int
+    max_concurrency: int | None
+    authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
+    reauthenticate: float | None
+    interceptors: Sequence[Interceptor]
+    http: bool
+    grpc: bool
+    reuse_port: bool
+
+
+@dataclasses.dataclass(frozen=True)
+class ServerSettings:
+    endpoints: list[str | int]
+    """Addresses, and descriptors of listening sockets."""
+    workers: int = 0
+    tls: Tls | None = None
+    max_message: int = MAX_MESSAGE
+    max_concurrency: int | None = None
+    authenticator: object = None
+    reauthenticate: float | None = 60.0
+    interceptors: object = ()
+    http: bool = False
+    grpc: bool = False
+    reuse_port: bool = False
+
+
+def _endpoints(address: Endpoints) -> list[str | int]:
+    given = [address] if isinstance(address, str) or not isinstance(address, Iterable) else list(address)
+    # gevent's and gunicorn's sockets are of other classes.
+    if not all(isinstance(it, str) or hasattr(it, "fileno") for it in given):
+        raise TypeError(f"a server takes addresses and listening sockets, not {address!r}")
+    return [it if isinstance(it, str) else it.fileno() for it in given]
+
+
+def _identity(result: object, cx: Context) -> bytes:
+    """An authenticator that returns `False`, `None` or an empty name must not admit the client."""
+    if not isinstance(result, str) or not result:
+        raise TypeError("an authenticator must return the client's name, or raise Unauthenticated")
+    return result.encode()
+
+
+def _with_twins(handlers: list[Handler], pieces: Pieces) -> Iterator[Handler]:
+    for handler in handlers:
+        yield handler
+        if pieces.serves(handler.offer):
+            yield dataclasses.replace(handler, pieces=pieces)
+
+
+class Plan:
+    """The settings and handlers of a server, and the threads that run the plain ones."""
+
+    def __init__(self, address: Endpoints, services: Sequence[Servable], options: ServerOptions):
+        check_names(options, ServerOptions.__optional_keys__)
+        self.settings = ServerSettings(_endpoints(address), **options)
+        check_types(self.settings, options)
+        if self.settings.workers < 0:
+            raise ValueError(f"a server cannot have {self.settings.workers} workers")
+        if not services:
+            raise TypeError("a server needs a service")
+        for service in services:
+            if not isinstance(service, Servable):
+                raise TypeError(f"{service!r} is neither a Service nor an instance of a generated base class")
+
+        interceptors = tuple(options.get("interceptors", ()))
+        authenticator = options.get("authenticator")
+        if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
+            raise TypeError("interceptors and authenticators must be functions")
+
+        pieces = Pieces(self.settings.max_message)
+        declared = [service._ucrpc_service() for service in services]
+        self._services = [(name, list(_with_twins(handlers, pieces))) for name, handlers in declared]
+        methods = [handler for _, handlers in self._services for handler in handlers]
+        self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
+        if authenticator is not None:
+            self.handlers.append(Handler("authentication", authenticator, is_async(authenticator), encode=_identity))
+
+        self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
+        self._spawning = new_lock()
+        self._threads: list[Thread] = []
+        self._plain: list[Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]] = [
+            functools.partial(self._start_thread, it) if it.has_stream else it.serve for it in self.handlers
+        ]
+        self.spare_loop = SpareLoop()
+        self.loop: Callable[[], asyncio.AbstractEventLoop] = self.spare_loop.get
+        """Gives the loop for the async interceptors and `into` of plain handlers."""
+
+    def start(self, inbox_of: Callable[[Handler], _native.Inbox], host: _native.Host | None) -> _native.Server:
+        _logging.forward()
+        numbers = iter(range(len(self.handlers)))
+
+        def declare(it: Handler) -> tuple[str, int, bool, bool, _native.Inbox]:
+            name, client_streaming, server_streaming = it.declaration()
+            return name, next(numbers), client_streaming, server_streaming, inbox_of(it)
+
+        declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
+        authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
+        return _native.Server(self.settings, declared, authenticator, host)
+
+    def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
+        """Runs plain handlers on this thread until their inbox is closed."""
+        plain = self._plain
+        runner = OnThread(self.loop, host)
+        while (request := take()) is not None:
+            # With this runner, the first step of the coroutine is the whole call.
+            # A context variable that a handler sets ends with its call.
+            contextvars.copy_context().run(next, plain[request.method](request, runner).__await__(), None)
+            # Its attachment may hold a buffer of the client, which must not wait for the next call.
+            del request
+
+    def start_workers(self, inbox: _native.Inbox, count: int) -> None:
+        for _ in range(count):
+            self.spawn("ucrpc-handler", lambda: self.work(inbox.take))
+
+    def spawn(self, name: str, run: Callable[[], None]) -> None:
+        """Starts a thread that the server waits for when it closes."""
+        with self._spawning:
+            self._threads = [it for it in self._threads if it.is_alive()]
+            self._threads.append(start_thread(name, run))
+
+    def running_thread(self) -> Thread | None:
+        with self._spawning:
+            return next((it for it in self._threads if it.is_alive()), None)
+
+    async def _start_thread(self, handler: Handler, request: _native.Request, _: OnThread) -> None:
+        def run() -> None:
+            try:
+                next(handler.serve(request, OnThread(self.loop)).__await__(), None)
+            finally:
+                self._stream_threads.release()
+
+        if self._stream_threads.acquire(blocking=False):
+            try:
+                self.spawn("ucrpc-stream", run)
+                return
+            except RuntimeError:
+                self._stream_threads.release()
+        error = ResourceExhausted(
+            "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
+        )
+        request.fail((error.code, error.message, []))
+
+
+def check_grace(grace: float | None) -> None:
+    """Refuses the `None` with which grpcio's servers stop at once."""
+    if grace is None:
+        raise TypeError("the grace period is a number of seconds: write close(0) to stop at once")

@@ -1,0 +1,128 @@
+"""The server's side of calls whose result, and perhaps whose arguments, travel in pieces.
+
+The transfers keep the thread of a plain handler, so that the next handler on that thread does not run in the middle of
+one. They run inside the interceptors, which may hold a lock on the arrays, unless the result has been copied.
+"""
+
+import contextlib
+import enum
+import json
+from collections.abc import Iterable, Iterator
+
+from .. import _native
+from .._arrays import _device
+from .._arrays import _ndarrays as _arrays
+from .._arrays._layout import Malformed
+from .._core import _metadata
+from .._core._errors import Cancelled, ResourceExhausted, bad_request
+from .._core._sans_io import Steps
+from .._gpu import _staging
+from .._payload._chunked import Incoming, Outgoing
+from ._context import TRAILER_KEY, Context
+from ._destination import Destination
+from ._runners import Runner
+
+# Other tasks run while the result of an async handler leaves, so one of up to so many bytes is copied first.
+_MAX_SNAPSHOT = 256 << 20
+# A result that could have travelled whole is copied inside the interceptors, as it would be then.
+_MAX_INTERCEPTED_SNAPSHOT = 64 << 20
+
+
+class Offer(enum.Enum):
+    """When a method also answers in pieces. That may skip the result's copy, so a program must have asked for it."""
+
+    NEVER = enum.auto()
+    ABOVE_A_FRAME = enum.auto()
+    """If the server's `max_message` is more than one frame holds."""
+    ALWAYS = enum.auto()
+
+
+class Pieces:
+    """Limits the bytes of one message of a server, and those of all requests that its async handlers have."""
+
+    def __init__(self, max_message: int):
+        self._max_message = max_message
+        self._left = max(2 * max_message, 1 << 30)
+
+    def serves(self, offer: Offer) -> bool:
+        return offer is Offer.ALWAYS or (offer is Offer.ABOVE_A_FRAME and self._max_message > _native.MAX_FRAME)
+
+    @contextlib.contextmanager
+    def _taking(self, size: int) -> Iterator[None]:
+        if size > self._left:
+            raise ResourceExhausted("the running requests have twice the server's max_message: raise it, or try later")
+        self._left -= size
+        try:
+            yield
+        finally:
+            self._left += size
+
+    async def receive(self, destination: Destination | None, cx: Context, runner: Runner, is_async: bool) -> bytes:
+        """Reads the client's stream, and returns the JSON of the request."""
+        stream = cx._request.take_messages()
+        assert stream is not None
+        # Unread batches hold pinned memory, and a traceback may keep this frame.
+        cx._until_end().callback(stream.close)
+        try:
+            request = await runner.transfer(Incoming.begin(stream, cx._request.batches(), self._max_message, "server"))
+            cx._until_end().callback(request.discard_unread)
+            # The number of workers bounds the memory of plain handlers.
+            if is_async:
+                cx._until_end().enter_context(self._taking(request.size))
+            if destination is not None:
+                await destination.place(request, cx, runner, runner.transfer)
+            await runner.transfer(request.read())
+            await runner.transfer(request.end())
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+
+        cx._set_arrays(request.arrays)
+        if destination is not None:
+            destination.owner.begin_handler(cx)
+        return request.message
+
+    async def copy_or_send(
+        self, message: bytes, cx: Context, runner: Runner, is_async: bool, is_intercepted: bool
+    ) -> None:
+        """Ends the use of the handler's arrays. After a copy, interceptors can still add arrays to the response."""
+        result = cx._result or {}
+        size = _arrays.total_bytes(result)
+        if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
+            # The arrays of a region are never copied.
+            is_detached = all(_arrays.is_immutable(it) or not _arrays.needs_no_snapshot(it) for it in result.values())
+            cx._copy_result()
+            if is_detached:
+                # A copy on a device is only queued so far.
+                await _wait_for_writers(cx._on_devices(), cx, runner)
+                return
+        await self._send(message, cx, runner)
+
+    async def finish(self, message: bytes, cx: Context, runner: Runner) -> None:
+        """Sends what is left after the interceptors: a result that was copied, and the metadata."""
+        if cx._claim is not None:
+            cx._claim.release()
+        if cx._sender is None:
+            await self._send(message, cx, runner)
+
+        # The response that opens a stream leaves before the interceptors end, and in an upload even before the handler.
+        if cx._sender is not None and TRAILER_KEY in _metadata.decode(cx._request.metadata):
+            metadata, _ = cx._response or ({}, {})
+            await runner.transfer(_send_trailer(cx._sender, metadata))
+
+    async def _send(self, message: bytes, cx: Context, runner: Runner) -> None:
+        response = Outgoing(message, cx._take_arrays(), self._max_message, "server")
+        await _wait_for_writers(response.arrays, cx, runner)
+        sender = cx._open()
+        # Interceptors may still call `cx.send`.
+        cx._is_in_pieces = True
+        if not await runner.transfer(response.send(sender, cx._request.batches())):
+            raise Cancelled("nobody reads the result any more")
+
+
+async def _wait_for_writers(arrays: Iterable[object], cx: Context, runner: Runner) -> None:
+    if tensors := _device.among(arrays):
+        await runner.transfer(_staging.wait_for_writers(tensors, cx._check_awaited))
+
+
+def _send_trailer(sender: _native.Sender, metadata: _metadata.Metadata) -> Steps[None]:
+    yield sender.send(json.dumps(_metadata.as_text(metadata)).encode())

@@ -1,0 +1,150 @@
+"""The `into` of a method, which lets a server receive into its own arrays."""
+
+import dataclasses
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, TypeAlias
+
+from .. import _native
+from .._arrays._layout import Malformed
+from .._codec import _json
+from .._codec._arguments import Signature
+from .._codec._decorators import signature_of
+from .._core import _sans_io as _steps
+from .._core._errors import InvalidArgument, bad_request
+from .._core._sans_io import Steps
+from .._gpu import _staging
+from .._payload._chunked import Incoming
+from .._payload._ownership import Owner
+from .._payload._targets import by_path, to_targets
+from ._context import Context, check_alive
+from ._poisoning import Damage
+from ._runners import Runner
+
+Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
+
+
+@dataclasses.dataclass(frozen=True)
+class Into:
+    """The options of `Service.method` whose names end in `into`."""
+
+    choose: Chooser
+    is_exact: bool
+    may_be_partial: bool
+
+
+class Destination:
+    def __init__(self, path: str, into: Into, method: Callable[..., Any], signature: Signature, damage: Damage):
+        choose = into.choose
+        if not callable(choose):
+            raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
+
+        known = signature_of(method).parameters
+        wanted = signature_of(choose).parameters.values()
+        for it in wanted:
+            if it.name not in known and it.default is it.empty:
+                raise TypeError(f"into takes {it.name!r}, which is no parameter of its method")
+
+        self.owner = Owner(path)
+        self.may_be_partial = into.may_be_partial
+        self._path = path
+        self._damage = damage
+        self._choose = choose
+        self._signature = signature
+        self._is_exact = into.is_exact
+        self._defaults = {it.name: known[it.name].default for it in wanted if it.name in known}
+
+    async def receive_whole(self, cx: Context, runner: Runner) -> None:
+        """Copies the arrays of a request that has arrived in one message to their places."""
+        try:
+            request = Incoming.of_request(cx._request)
+            await self.place(request, cx, runner, _at_once)
+            await (runner.transfer if request.has_devices() else _at_once)(request.read())
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+        cx._set_arrays(request.arrays)
+        self.owner.begin_handler(cx)
+
+    async def place(
+        self, request: Incoming, cx: Context, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
+    ) -> None:
+        """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
+        arguments, references = await run(self._read_arguments(request))
+
+        # The call may have waited in an interceptor, and `into` may take an engine out of service.
+        check_alive(cx._request)
+        chosen = self._choose(**{name: arguments.get(name, default) for name, default in self._defaults.items()})
+        if inspect.isawaitable(chosen):
+            chosen = await runner.resolve(chosen, cx._request)
+        if not isinstance(chosen, Mapping):
+            raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
+
+        targets = to_targets(dict(by_path(chosen)))
+        try:
+            request.place(targets, "request")
+        except ValueError as error:
+            raise InvalidArgument(f"the server's {error}") from None
+
+        if self._is_exact:
+            self._check_exactly(request, {name: it for name, it in references.items() if name in chosen})
+
+        if targets:
+            cx._claim = _native.Claim(list(targets.values()), cx._request.claim)
+            cx._request.note_claim(cx._claim.id)
+            cx._until_end().callback(cx._claim.release)
+            await runner.acquire(cx._claim, cx._request, self.owner)
+            if request.has_devices():
+                await runner.transfer(_staging.wait_for_readers(targets.values(), cx._check_awaited))
+                check_alive(cx._request)
+
+        self._damage.check_load(self._path, targets.values())
+        cx._written = list(targets.values())
+        cx._has_written = bool(targets)
+        # A task or a traceback may keep the context, and must not keep the program's memory.
+        cx._until_end().callback(cx._written.clear)
+
+    def settle(self, cx: Context, has_succeeded: bool) -> None:
+        """Notes the end of a call, which must still own its memory."""
+        if not cx._written:
+            return
+        if has_succeeded:
+            # Without parameters, `into` means the same arrays each time, even if it makes new memory for them.
+            self._damage.repair(self._path, cx._written, is_complete=not self._defaults)
+        elif not self.may_be_partial:
+            self._damage.add(self._path, cx._written)
+
+    def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
+        """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
+        parsed = _json.parse(request.message)
+        self._signature.check_names(parsed)
+        references = {name: _json.names_in(value) for name, value in parsed.items()}
+        early = [name for name in parsed if name in self._defaults or not references[name]]
+        yield from request.read_until({array for name in early for array in references[name]})
+
+        values = _json.resolve([parsed[name] for name in early], request.arrays, self._signature.max_repeated)
+        arguments = dict(zip(early, values, strict=True))
+        self._signature.apply_annotations(arguments, request.message)
+        return arguments, references
+
+    def _check_exactly(self, request: Incoming, references: dict[str, set[str]]) -> None:
+        """Each of these arguments must fit its annotation with the targets in place of its arrays."""
+        placed = request.placed()
+        parsed = _json.parse(request.message)
+        for name, arrays in references.items():
+            if others := arrays - placed.keys():
+                text = f"the server's into has no place for {len(others)} of the arrays in {name!r}"
+                raise InvalidArgument(text + _example(parsed[name], others))
+            [plain] = _json.resolve([parsed[name]], placed, self._signature.max_repeated)
+            self._signature.check_form(name, plain)
+
+
+async def _at_once(steps: Steps[Any]) -> Any:
+    return _steps.run(steps)
+
+
+def _example(argument: Any, names: set[str]) -> str:
+    """Names a key with one of these arrays. Their own names on the wire would tell the reader nothing."""
+    for key, member in argument.items() if isinstance(argument, dict) else ():
+        if _json.names_in(member) & names:
+            return f", such as {key!r:.200}"
+    return ""

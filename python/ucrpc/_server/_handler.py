@@ -1,0 +1,252 @@
+"""The lifecycle of a call on a server, for plain and async handlers and for every way in which arrays travel."""
+
+import asyncio
+import contextlib
+import dataclasses
+import inspect
+from collections.abc import AsyncIterable, Callable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import Any, TypeAlias, TypeVar
+
+from .. import _native
+from .._arrays import _device
+from .._arrays import _ndarrays as _arrays
+from .._arrays._layout import Malformed
+from .._codec._stream_items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
+from .._core import _metadata
+from .._core._errors import INTERNAL, Cancelled, RpcError, bad_response
+from .._core._file import not_found
+from .._core._logging import log
+from .._gpu import _staging
+from .._payload._chunked import SUFFIX
+from ._chunked_calls import Offer, Pieces
+from ._context import Context, ServedContext, current
+from ._destination import Destination
+from ._poisoning import Damage
+from ._requests import Requests
+from ._runners import Runner
+
+T = TypeVar("T")
+
+# A meta has 64 KiB, and a character up to four bytes.
+_MAX_ERROR_TEXT = 4096
+
+Interceptor: TypeAlias = Callable[[str, Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Handler:
+    """A method of a service, whatever the format of its messages."""
+
+    path: str
+    function: Callable[[Any, Context], Any]
+    is_async: bool
+    decode: Callable[[bytes], Any] | None = None
+    encode: Callable[[Any, Context], Any] | None = None
+    decode_item: Decoder[Any] | None = None
+    """Set if the client streams."""
+    server_streaming: bool = False
+    interceptors: tuple[Interceptor, ...] = ()
+    destination: Destination | None = None
+    damage: Damage | None = None
+    """Set for all methods of a service in which a failed call can leave arrays partly written."""
+    offer: Offer = Offer.NEVER
+    pieces: Pieces | None = None
+    """Set for the twin of a method whose arrays travel in pieces."""
+    _is_direct: bool = dataclasses.field(init=False)
+    """Nothing is awaited before the response, so small calls are spared a second coroutine."""
+
+    def __post_init__(self) -> None:
+        has_steps = self.interceptors or self.destination or self.pieces or self.decode or self.has_stream
+        object.__setattr__(self, "_is_direct", not (has_steps or self.is_async))
+
+    @property
+    def has_stream(self) -> bool:
+        return self.decode_item is not None or self.server_streaming
+
+    def declaration(self) -> tuple[str, bool, bool]:
+        """The method's name on the wire, and whether the client and the server stream there."""
+        name = self.path.rpartition("/")[2]
+        if self.pieces:
+            return name + SUFFIX, True, True
+        return name, self.decode_item is not None, self.server_streaming
+
+    async def serve(self, request: _native.Request, runner: Runner) -> None:
+        """Answers a request. It needs a `contextvars.Context` that ends with the call."""
+        cx = ServedContext(request)
+        current.set(cx)
+        try:
+            if self._is_direct:
+                if self.damage is not None:
+                    self.damage.check()
+                response = self.function(request.message, cx)
+                try:
+                    response = response if self.encode is None else self.encode(response, cx)
+                except Exception as error:
+                    raise self._unsendable(error) from None
+            else:
+                response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
+                if self.pieces is not None:
+                    await self.pieces.finish(response, cx, runner)
+
+            if cx._sender is None:
+                if _device.in_use:
+                    await self._to_host(cx, runner)
+                try:
+                    cx._reply(response, runner.host)
+                except Exception as error:
+                    raise self._unsendable(error) from None
+            else:
+                cx._sender.finish()
+        except BaseException as error:
+            (cx._sender or request).fail(self._failure(error))
+            if self.is_async and not isinstance(error, Exception):
+                raise
+        finally:
+            request.finish()
+            if cx._held is not None:
+                cx._held.close()
+            if runner.tasks is not None:
+                runner.tasks.pop(request.id, None)
+
+    async def _intercept(self, cx: Context, runner: Runner) -> Any:
+        has_succeeded = False
+        async with contextlib.AsyncExitStack() as stack:
+            for interceptor in self.interceptors:
+                manager = interceptor(self.path, cx)
+                if isinstance(manager, AbstractContextManager):
+                    stack.enter_context(manager)
+                else:
+                    await stack.enter_async_context(runner.adapt(manager, cx._request))
+
+            response = await self._handle(cx, runner)
+            # An interceptor may hold a lock that protects these arrays.
+            if _device.in_use and self.pieces is None:
+                await self._to_host(cx, runner)
+            self._prepare(cx._copy_result)
+            has_succeeded = True
+        if not has_succeeded:
+            raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
+        return response
+
+    async def _handle(self, cx: Context, runner: Runner) -> Any:
+        """What interceptors enclose. Returns the message of the response, which may have left through `cx._sender`."""
+        has_succeeded = False
+        try:
+            message: Any = cx._request.message
+            if self.pieces is not None and not message:
+                message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
+            elif self.destination is not None:
+                await self.destination.receive_whole(cx, runner)
+            elif self.decode_item is not None and (messages := cx._request.take_messages()):
+                message = Requests(messages, self.decode_item)
+            elif self.decode is not None:
+                message = self.decode(message)
+
+            if self.damage is not None and self.destination is None:
+                self.damage.check()
+            result = self.function(message, cx)
+            if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
+                result = await result
+            has_succeeded = True
+        finally:
+            # This happens before an interceptor releases its lock. A result that cannot leave damages nothing.
+            if self.destination is not None:
+                self.destination.settle(cx, has_succeeded)
+
+        if self.server_streaming:
+            return await self._stream(result, cx, runner)
+        response = result if self.encode is None else self._prepare(self.encode, result, cx)
+        if self.pieces is not None:
+            self._prepare(_arrays.to_arrays, cx._result or {})
+            await self.pieces.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
+        return response
+
+    async def _stream(self, result: Any, cx: Context, runner: Runner) -> None:
+        items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
+        iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
+
+        encode = self.encode
+        assert encode is not None
+
+        await self._to_host(cx, runner)
+        sender = cx._open()
+        send = sender.send if self.is_async else sender.send_at_once
+        try:
+            async for item in iterator:
+                if self.damage is not None and self.destination is None:
+                    self.damage.check()
+                try:
+                    message: Encoded
+                    if isinstance(item, WITH_ATTACHMENTS):
+                        message = encode_item(lambda it: encode(it, cx), item)
+                    else:
+                        message = encode(item, cx)
+                except Exception as error:
+                    raise self._unsendable(error) from None
+                if _device.in_use and type(message) is list and _device.among(message):
+                    message = await self._item_to_host(message, cx, runner)
+
+                try:
+                    sending = send(message)
+                except Exception as error:
+                    raise self._unsendable(error) from None
+                # That has made a copy, and the generator may want to resize or close this memory.
+                del message
+                if sending is not None and not await runner.wait(sending):
+                    raise Cancelled("nobody reads the stream any more")
+        finally:
+            if inspect.isasyncgen(iterator):
+                await iterator.aclose()
+            if inspect.isgenerator(items):
+                items.close()
+
+    async def _to_host(self, cx: Context, runner: Runner) -> None:
+        if cx._on_devices():
+            await runner.transfer(cx._to_host(self.is_async))
+
+    async def _item_to_host(self, parts: list[Any], cx: Context, runner: Runner) -> list[Any]:
+        if self.is_async:
+            # Other tasks run meanwhile, and may change the item.
+            parts = [it if type(it) is bytes else _arrays.snapshot(it) for it in parts]
+        return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
+
+    def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
+        """Runs a step that prepares a result for the wire. The paths of small calls have this inline."""
+        try:
+            return step(*arguments)
+        except Exception as error:
+            raise self._unsendable(error) from None
+
+    def _unsendable(self, error: Exception) -> RpcError:
+        """What the caller learns if the handler has succeeded, and encoding its result has raised `error`."""
+        if isinstance(error, RpcError):
+            return error
+        if isinstance(error, FileNotFoundError):
+            return self._missing(error)
+        if isinstance(error, Malformed):
+            return bad_response(f"the result cannot be sent: {error}")
+        # The text may come from the program's serializers, and so may have secrets.
+        log.error("the result of %s cannot be sent", self.path, exc_info=error)
+        name = type(error).__name__
+        return bad_response(f"the result cannot be sent: the server's log has the {name} of its encoding")
+
+    def _missing(self, error: FileNotFoundError) -> RpcError:
+        # Any caller can ask for a file that does not exist, so this must not fill the log by default.
+        log.info("the handler of %s has not found a file", self.path, exc_info=error)
+        return not_found()
+
+    def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
+        """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""
+        if isinstance(error, asyncio.CancelledError):
+            error = Cancelled("the handler was cancelled")
+        if isinstance(error, FileNotFoundError):
+            error = self._missing(error)
+        if isinstance(error, RpcError) and isinstance(error.code, int) and error.code.bit_length() < 32:
+            try:
+                text = error.message[:_MAX_ERROR_TEXT].encode(errors="replace").decode()
+                return error.code, text, _metadata.encode(error.metadata)
+            except (TypeError, UnicodeError) as mistake:
+                error = mistake
+        log.error("the handler of %s has raised", self.path, exc_info=error)
+        return INTERNAL, f"the handler has raised {type(error).__name__}: the server's log has the traceback", []

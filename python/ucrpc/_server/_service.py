@@ -1,0 +1,285 @@
+"""Services that are made of functions, without a `.proto` file."""
+
+import abc
+import dataclasses
+import functools
+import inspect
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
+from typing import Any, Generic, ParamSpec, Self, TypeAlias, TypeVar, overload
+
+from .. import _native
+from .._arrays._layout import Malformed
+from .._codec import _json, _stream_hints
+from .._codec._arguments import ARGUMENTS, Signature, TypedSignature
+from .._codec._decorators import is_async
+from .._codec._stream_items import Encoded, raw_message
+from .._core._errors import bad_request
+from ._chunked_calls import Offer
+from ._context import Context
+from ._destination import Chooser, Destination, Into
+from ._handler import Handler
+from ._poisoning import Damage
+from ._requests import Requests
+
+P = ParamSpec("P")
+R_co = TypeVar("R_co", covariant=True)
+R = TypeVar("R")
+_RawResult: TypeAlias = bytes | Iterable[Any] | AsyncIterable[Any]
+RawHandler = TypeVar("RawHandler", bound=Callable[[Any, Context], _RawResult | Awaitable[_RawResult]])
+
+
+class Servable(abc.ABC):
+    """What a server can run: a `Service`, or a subclass of a generated base class."""
+
+    @abc.abstractmethod
+    def _ucrpc_service(self) -> tuple[str, list[Handler]]:
+        """The full name, and the methods."""
+
+
+class Method(Generic[P, R_co]):
+    """A function that `Service.method` has added. Calling it runs the function here, and `bind` makes it remote."""
+
+    def __init__(self, path: str, function: Callable[P, R_co], *, typed: bool = True):
+        functools.update_wrapper(self, function)
+        self._path = path
+        self._function = function
+        self._signature = TypedSignature(function) if typed else Signature(function)
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
+        return self._function(*args, **kwargs)
+
+    def _handler(self, into: Into | None, damage: Damage) -> Handler:
+        if isinstance(signature := self._signature, TypedSignature) and signature.upload is not None:
+            if into is not None:
+                raise TypeError(f"{self._path} takes a stream, so it cannot have into")
+            return Handler(
+                self._path,
+                self._serve_upload,
+                is_async(self._function),
+                encode=self._encode_item if signature.is_stream else self._encode,
+                decode_item=signature.decode_request,
+                server_streaming=signature.is_stream,
+            )
+
+        destination = None if into is None else Destination(self._path, into, self._function, self._signature, damage)
+        common = (self._path, self._serve, is_async(self._function))
+        if self._signature.is_stream:
+            return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
+
+        offer = Offer.ALWAYS if isinstance(self._signature, TypedSignature) else Offer.ABOVE_A_FRAME
+        return Handler(*common, encode=self._encode, destination=destination, offer=offer)
+
+    def _serve(self, message: bytes, cx: Context) -> Any:
+        try:
+            arguments = self._signature.arguments(message, cx._read_arrays())
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+        cx._reads_packed = message.startswith(_json.READS_PACKED)
+        function: Callable[..., Any] = self._function
+        return function(**arguments)
+
+    def _serve_upload(self, requests: Requests[Any], cx: Context) -> Any:
+        try:
+            arrays = cx._read_arrays()
+            message = arrays.pop(ARGUMENTS).tobytes() if ARGUMENTS in arrays else b"{}"
+            arguments = self._signature.arguments(message, arrays)
+        except Malformed as error:
+            raise bad_request(str(error)) from None
+        cx._reads_packed = message.startswith(_json.READS_PACKED)
+        function: Callable[..., Any] = self._function
+        return function(**arguments, **{str(self._signature.upload): requests})
+
+    def _encode(self, result: Any, cx: Context) -> bytes:
+        message, cx._result = self._signature.encode_result(result, cx._reads_packed)
+        return message
+
+    def _encode_item(self, item: Any, cx: Context) -> Encoded:
+        return self._signature.encode_item(item, cx._reads_packed)
+
+
+def public_methods(kind: type) -> list[str]:
+    """The names of the instance methods of a class. No property is evaluated."""
+    members = inspect.getmembers_static(kind, _is_instance_method)
+    names = [name for name, _ in members if not name.startswith("_")]
+    if not names:
+        raise TypeError(f"{kind.__name__} has no public methods")
+    return names
+
+
+def _is_instance_method(member: Any) -> bool:
+    return not isinstance(member, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(member))
+
+
+class Service(Servable):
+    """A service whose methods are functions. `name` is its full name, such as "demo.Model".
+
+    Arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
+
+    - An integer becomes an equal `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
+    - The sender of a dataclass or a struct runs its `__post_init__` on a copy, which includes its arrays. It refuses
+      the value if that changes a field, or does not restore an attribute that is neither a field nor a cached property.
+      This cannot show a change that happens only in the receiver's process, such as `self.pid = os.getpid()`.
+    - A `NamedTuple` travels by position, so both sides need its fields in the same order.
+    - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
+    - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
+      a call by name, the sender tries the value's own class, and the server refuses it if it expects such a model.
+    - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
+    - The receiver makes a model's private attributes anew. The sender refuses one that would be missing there, or get
+      another constant, such as a number, a string or `None`. Those that may be caches or locks are not compared: what
+      a `default_factory` makes, mutable objects, and values that differ each time.
+    - A `SecretStr` raises `TypeError`.
+    - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
+    - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
+      time, these repeats may have 64 MiB in all.
+
+    With `typed=False`, values arrive in JSON's form whatever their annotations say: tensors as NumPy's arrays, tuples
+    as lists, and keys as strings. Dataclasses, models and sets are then refused.
+    """
+
+    def __init__(self, name: str, *, typed: bool = True):
+        if not name or "/" in name:
+            raise ValueError(f"{name!r} is no name for a service: write package.Service")
+        self._name = name
+        self._is_typed = typed
+        self._handlers: dict[str, Handler] = {}
+        self._damage = Damage()
+
+    @classmethod
+    def of(
+        cls,
+        target: object,
+        name: str,
+        *,
+        interface: type | None = None,
+        into: Mapping[str, Chooser] | None = None,
+        exact_into: bool = False,
+        partial_into: bool = False,
+    ) -> Self:
+        """A service with all public methods of an object, or only with those that the class `interface` has.
+
+        `into` maps names of methods to functions, as `Service.method` takes them. `exact_into` and `partial_into` hold
+        for all of them.
+        """
+        if isinstance(target, type):
+            raise TypeError(f"a service needs an instance of {target.__name__}, not the class")
+
+        members = public_methods(interface or type(target))
+        into = into or {}
+        if not isinstance(into, Mapping) or not into.keys() <= set(members):
+            raise TypeError(f"into must be a dictionary whose keys are among the methods {', '.join(members)}")
+
+        service = cls(name)
+        for member in members:
+            options = Into(into[member], exact_into, partial_into) if member in into else None
+            service._add(Method(f"{name}/{member}", getattr(target, member))._handler(options, service._damage))
+        return service
+
+    @overload
+    def method(
+        self,
+        function: Callable[P, R],
+        /,
+        *,
+        into: Chooser | None = None,
+        exact_into: bool = False,
+        partial_into: bool = False,
+    ) -> Method[P, R]: ...
+    @overload
+    def method(
+        self, /, *, into: Chooser | None = None, exact_into: bool = False, partial_into: bool = False
+    ) -> Callable[[Callable[P, R]], Method[P, R]]: ...
+    def method(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        into: Chooser | None = None,
+        exact_into: bool = False,
+        partial_into: bool = False,
+    ) -> Any:
+        """Adds a function whose arguments and result travel as JSON, with arrays and `bytes` anywhere inside.
+
+        It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
+        `NDArray[np.float32]` fail the call. An annotation that cannot travel raises `TypeError` here.
+
+        In a typed service, one parameter may be a stream, such as `Iterator[X]` or `Requests[X]`. The caller passes any
+        iterable, and the function gets `Requests`. The items of both kinds of stream may be `File` or `Attached[X]`.
+
+        A decorator with `functools.wraps` keeps the function async or streaming if its source shows that the wrapper
+        returns the function's result unchanged. Any other wrapper must itself be `async def` or a generator for that.
+
+        `into` chooses the memory for the arrays of each call, and may be `async def`. It takes any of the function's
+        parameters, and returns a dictionary from names of parameters to arrays, nested as the arguments are.
+
+        - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
+          written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
+          parameter that it names, and so does another value there that does not fit an annotation without classes.
+        - If the transfer or the function fails after that, the service's other methods raise `Unavailable` until calls
+          have loaded those arrays again. `partial_into` declares such partial writes harmless, as in a cache whose
+          function marks a page as valid.
+        - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
+          other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
+          The first wait of more than 1 s gets a warning in the log.
+        - Calls with the handler's context variables share the memory. So does what they cause on a server of this
+          process, if their channel has its port or path and they are not `detached`.
+        - A client's call without a context may come from the handler's thread pool. Unless it is on the main thread,
+          it waits for a running handler for 1 s or half of the time left, and then shares its memory, with a warning.
+          From then on, such calls do not wait for this method's handlers, but still for their transfers.
+        - `bytes` of less than 4 KiB inside an argument travel in the message, so `into` cannot name them.
+        - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
+        - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied. If the
+          sender's values for them differ, the call fails after it has written. Arrays that overlap only in part, or
+          in another order, pass through a copy for that check. Without `into`, tied tensors may arrive as equal copies.
+
+        Tensors on a GPU that could change before they leave are cloned on their device first: in async streams, and as
+        results of async handlers or behind interceptors. Large results in pieces are not cloned, as described below.
+
+        A call travels in pieces if its arguments or the caller's `into` have more than 64 MiB or 10,000 arrays, and
+        the method does not stream. Metrics list it as `METHOD:pieces`.
+
+        - Untyped services and calls by name do that only with a `max_message` of 2 GiB or more. Such a channel also
+          asks for pieces wherever a result's annotation allows arrays, so give frequent small calls another channel.
+        - A plain handler keeps its thread during both transfers. With at most one worker, no other plain call runs in
+          the middle of one. Streams, async handlers and further workers do.
+        - The result is read while it leaves, so nothing may change it until then. It is copied first if it has at most
+          256 MiB and the handler is async, or at most 64 MiB and the server has interceptors.
+        - The call is neither repeated nor hedged once its pieces have begun. The server ends it if the client takes
+          more than 30 s for 8 MiB.
+        - The requests that async handlers get in pieces have at most twice `max_message` together, or 1 GiB if that
+          is more.
+        """
+        if function is None:
+            return functools.partial(self.method, into=into, exact_into=exact_into, partial_into=partial_into)
+
+        method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
+        self._add(method._handler(None if into is None else Into(into, exact_into, partial_into), self._damage))
+        return method
+
+    def raw(self, function: RawHandler, /) -> RawHandler:
+        """Adds a function that gets the bytes of a request and a `Context`, and returns the bytes of the response.
+
+        A generator streams its responses, which `Channel.open` reads. If the first parameter is annotated as a stream,
+        such as `Requests[bytes]`, the function gets the messages of `Channel.upload` or `Channel.open`.
+        """
+        client_streams, server_streams = _stream_hints.sides_of_raw(function)
+        handler = Handler(
+            f"{self._name}/{function.__name__}",
+            function,
+            is_async(function),
+            encode=(lambda message, _: raw_message(message)) if server_streams else None,
+            decode_item=_native.Unread.read if client_streams else None,
+            server_streaming=server_streams,
+        )
+        self._add(handler)
+        return function
+
+    def _add(self, handler: Handler) -> None:
+        if handler.path in self._handlers:
+            raise ValueError(f"the method {handler.path} exists already")
+        self._handlers[handler.path] = handler
+
+    def _ucrpc_service(self) -> tuple[str, list[Handler]]:
+        handlers = list(self._handlers.values())
+        if any(it.destination and not it.destination.may_be_partial for it in handlers):
+            handlers = [dataclasses.replace(it, damage=self._damage) for it in handlers]
+        return self._name, handlers
