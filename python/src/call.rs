@@ -25,7 +25,7 @@ use crate::{
     stream::Message,
 };
 
-/// The attributes of `Prepared` in `_options.py`.
+/// The attributes of `Prepared` in `_payload/_options.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Options<'py> {
     timeout: Option<f64>,
@@ -251,7 +251,7 @@ pub(crate) fn to_scheme(transport: &'static str) -> &'static str {
     if transport == "shared memory" { "shm" } else { transport }
 }
 
-/// Becomes `Response` in `_received.py`: the message or the stream, what came with it or `None`, and the call's route.
+/// Becomes `Response` in `_payload/_received.py`: the message or the stream, what came with it or `None`, and the call's route.
 struct Received<T> {
     body: T,
     metadata: Metadata,

@@ -21,7 +21,7 @@ use crate::{
     op::Op,
 };
 
-/// The native form of `File` in `_file.py`. It has a descriptor of its own.
+/// The native form of `File` in `_core/_file.py`. It has a descriptor of its own.
 #[pyclass(frozen, from_py_object, module = "ucrpc._native")]
 #[derive(Clone, Debug)]
 pub(crate) struct OpenFile {

@@ -1,4 +1,4 @@
-//! The work for each value of a message. `_json.py` uses it, and `docs/internals/wire-format.md` defines the format.
+//! The work for each value of a message. `_codec/_json.py` uses it, and `docs/internals/wire-format.md` defines the format.
 
 pub(crate) mod encode;
 pub(crate) mod fields;

@@ -1,4 +1,4 @@
-//! Describes arrays for the wire, packs small ones, and unpacks them. `_layout.py` reads descriptions.
+//! Describes arrays for the wire, packs small ones, and unpacks them. `_arrays/_layout.py` reads descriptions.
 
 use std::io::Read;
 
@@ -115,7 +115,7 @@ pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
     }
 }
 
-/// Makes an array for each `Form` of `_layout.py`, and has it filled.
+/// Makes an array for each `Form` of `_arrays/_layout.py`, and has it filled.
 pub(crate) fn new_arrays<'py>(
     forms: &Bound<'py, PyDict>,
     mut fill: impl FnMut(&mut [u8]) -> PyResult<()> + Send,

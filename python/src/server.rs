@@ -35,7 +35,7 @@ enum Endpoint {
     Socket(RawFd),
 }
 
-/// The attributes of `ServerSettings` in `_serving.py`.
+/// The attributes of `ServerSettings` in `_server/_base_server.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Settings {
     endpoints: Vec<Endpoint>,

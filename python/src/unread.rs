@@ -185,7 +185,7 @@ impl Unread {
         })
     }
 
-    /// Makes and fills an array for each `Form` of `_layout.py`.
+    /// Makes and fills an array for each `Form` of `_arrays/_layout.py`.
     fn read_arrays<'py>(&self, forms: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
         layout::new_arrays(forms, |target| self.read_exactly(target))
     }

@@ -14,7 +14,7 @@ import pytest
 
 from ucrpc import _native
 from ucrpc._client import _binding
-from ucrpc._server import _chunked_calls as _served_pieces
+from ucrpc._server import _chunked_calls
 
 HERE = Path(__file__).parent
 
@@ -62,12 +62,14 @@ def size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Non
 
     def bind_in_pieces(self: _binding.Binding, *arguments: Any, **options: Any) -> None:
         bind(self, *arguments, **options)
-        self._pieces_from, self._may_get_huge, self._is_bare = 0, True, False
+        self._chunks_from, self._may_get_huge, self._is_bare = 0, True, False
 
     monkeypatch.setattr(_binding.Binding, "__init__", bind_in_pieces)
     monkeypatch.setattr(_binding, "_MAX_WHOLE_ARRAYS", 0)
     monkeypatch.setattr(_native, "pack", lambda arrays: None)
-    monkeypatch.setattr(_served_pieces.Pieces, "serves", lambda self, offer: offer is not _served_pieces.Offer.NEVER)
+    monkeypatch.setattr(
+        _chunked_calls.ChunkedTransfers, "serves", lambda self, offer: offer is not _chunked_calls.Offer.NEVER
+    )
 
 
 @pytest.fixture

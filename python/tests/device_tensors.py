@@ -25,7 +25,7 @@ import ucrpc
 from ucrpc import _native
 from ucrpc._arrays import _dtypes
 from ucrpc._gpu import _copiers, _pinned
-from ucrpc._payload import _chunked as _pieces
+from ucrpc._payload import _chunked
 
 State = dict[str, torch.Tensor]
 N = 200_000
@@ -143,7 +143,7 @@ def serving(transport, kind):
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     """They end in the middle of elements. Every test must give back its pinned memory."""
-    monkeypatch.setattr(_pieces, "_BATCH", 131_071)
+    monkeypatch.setattr(_chunked, "_BATCH", 131_071)
     yield
     until(lambda: busy_blocks() == 0)
 
@@ -590,7 +590,7 @@ with ucrpc.Server(sys.argv[1], service) as server:
 def test_a_paused_server_gets_its_own_bytes_after_other_transfers(monkeypatch):
     """All its batches fit into the slots, so their lease ends before they are read."""
     monkeypatch.setattr("ucrpc._client._binding._MAX_WHOLE_BYTES", 0)
-    monkeypatch.setattr(_pieces, "_BATCH", N)
+    monkeypatch.setattr(_chunked, "_BATCH", N)
     read = _copiers.Copier.read
 
     def pause_and_read(*arguments):

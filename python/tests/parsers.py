@@ -11,8 +11,8 @@ import sys
 from ucrpc import ResourceExhausted, _native
 from ucrpc._arrays import _layout
 from ucrpc._codec import _json, _unset
-from ucrpc._core import _sans_io as _steps
-from ucrpc._payload import _chunked as _pieces
+from ucrpc._core import _sans_io
+from ucrpc._payload import _chunked
 
 
 def lines_of(item: bytes) -> list[bytes]:
@@ -30,9 +30,9 @@ def in_pieces(item: bytes) -> bytes | None:
     sender.finish()
 
     try:
-        incoming = _steps.run(_pieces.Incoming.begin(stream, None, 1 << 20, "server"))
-        _steps.run(incoming.read())
-        _steps.run(incoming.end())
+        incoming = _sans_io.run(_chunked.Incoming.begin(stream, None, 1 << 20, "server"))
+        _sans_io.run(incoming.read())
+        _sans_io.run(incoming.end())
     except (_layout.Malformed, ResourceExhausted):
         return None
     assert b"".join(array.tobytes() for array in incoming.arrays.values()) == contents
@@ -78,8 +78,8 @@ if __name__ == "__main__":
         _layout.forms_in,
         _layout._form,
         _json.parse,
-        _pieces.Incoming.begin,
-        _pieces.Incoming.read_until,
+        _chunked.Incoming.begin,
+        _chunked.Incoming.read_until,
         _json.names_at,
     ):
         atheris.instrument_func(function)

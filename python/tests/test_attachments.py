@@ -241,5 +241,5 @@ def test_a_call_with_a_checksum_does_not_travel_in_pieces(
     channel: ucrpc.Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ucrpc._client._binding._MAX_WHOLE_ARRAYS", 0)
-    monkeypatch.setattr("ucrpc._client._binding.Binding._in_pieces", lambda *_: pytest.fail("it is in pieces"))
+    monkeypatch.setattr("ucrpc._client._binding.Binding._chunked", lambda *_: pytest.fail("it is in pieces"))
     assert channel.bind(total, checksum=True, compression="lz4")(np.ones(100_000)) == 100_000

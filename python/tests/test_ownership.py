@@ -22,8 +22,7 @@ from ucrpc import _native
 from ucrpc._arrays._dtypes import Array
 from ucrpc._codec import _values
 from ucrpc._core._reactor import finish
-from ucrpc._payload import _chunked as _pieces
-from ucrpc._payload import _ownership
+from ucrpc._payload import _chunked, _ownership
 
 SEEDS = range(30 if os.environ.get("UCRPC_LONG") else 1)
 NAME = "test.Engine"
@@ -136,7 +135,7 @@ def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
     kind: str, is_guarded: bool, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without the manual's interceptor, only the handler of a load can rely on that."""
-    monkeypatch.setattr(_pieces, "_BATCH", 100_000)
+    monkeypatch.setattr(_chunked, "_BATCH", 100_000)
     overlap_loads(kind, is_guarded, seed, "tcp" if IS_PORTABLE else ["tcp", "shm", "ucx"][seed % 3])
 
 

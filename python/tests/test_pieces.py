@@ -22,9 +22,8 @@ import ucrpc
 from ucrpc import _native
 from ucrpc._arrays._dtypes import Array
 from ucrpc._client import _binding
-from ucrpc._payload import _chunked as _pieces
-from ucrpc._server import _chunked_calls as _served_pieces
-from ucrpc._server import _runners
+from ucrpc._payload import _chunked
+from ucrpc._server import _chunked_calls, _runners
 
 HUGE = 8 << 30
 # More than the queue and the window of a stream hold.
@@ -35,8 +34,8 @@ KINDS = pytest.mark.parametrize("kind", ["plain", "workers", "async"])
 @pytest.fixture(autouse=True)
 def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_binding, "_MAX_WHOLE_BYTES", 100_000)
-    monkeypatch.setattr(_served_pieces, "_MAX_INTERCEPTED_SNAPSHOT", 100_000)
-    monkeypatch.setattr(_pieces, "_BATCH", 700_000)
+    monkeypatch.setattr(_chunked_calls, "_MAX_INTERCEPTED_SNAPSHOT", 100_000)
+    monkeypatch.setattr(_chunked, "_BATCH", 700_000)
 
 
 class Store:
@@ -246,7 +245,7 @@ def test_a_client_that_lies_or_stalls_fails_only_its_call(kind: str, monkeypatch
             sender, replies = announce(channel, STALLING)
             assert "stalled" in failure(replies).message
 
-            patch.setattr(_served_pieces, "_MAX_SNAPSHOT", 0)
+            patch.setattr(_chunked_calls, "_MAX_SNAPSHOT", 0)
             unread, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None).wait()
             until(lambda: len(store.errors) == 5)
             assert "stalled" in str(store.errors[-1])

@@ -1,4 +1,4 @@
-//! Reads the fields of the usual dataclass without running code of Python. `_records.py` reads those of all others.
+//! Reads the fields of the usual dataclass without running code of Python. `_codec/_records.py` reads those of all others.
 
 use pyo3::{
     intern,

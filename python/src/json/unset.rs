@@ -1,4 +1,4 @@
-//! Passes the unset fields of pydantic's models between the models and their plain forms. `_unset.py` says why.
+//! Passes the unset fields of pydantic's models between the models and their plain forms. `_codec/_unset.py` says why.
 
 use pyo3::{
     intern,

@@ -1,4 +1,4 @@
-//! The base class of `OnDevice` in `_device.py`. It has no buffer, so no code here can touch a device's memory.
+//! The base class of `OnDevice` in `_arrays/_device.py`. It has no buffer, so no code here can touch a device's memory.
 
 use pyo3::prelude::*;
 

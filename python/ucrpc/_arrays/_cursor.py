@@ -5,8 +5,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from . import _device
-from . import _ndarrays as _arrays
+from . import _device, _ndarrays
 from ._dtypes import Array
 
 # Arrays are compared in parts of this many bytes, whose copies stay in the processor's cache.
@@ -39,11 +38,11 @@ class Part:
             self._unpack()
 
     def _pack(self) -> Any:
-        return _arrays.packed(self._view)
+        return _ndarrays.packed(self._view)
 
     def _make_room(self) -> Any:
         view = self._view
-        return view if _arrays.is_packed(view) else np.empty(view.shape, _arrays.wire_dtype(view))
+        return view if _ndarrays.is_packed(view) else np.empty(view.shape, _ndarrays.wire_dtype(view))
 
     def _unpack(self) -> None:
         np.copyto(self._view, self._packed)
@@ -90,7 +89,7 @@ class _ComparedPart(Part):
         self._differs = differs
 
     def _make_room(self) -> Any:
-        return np.empty(self._view.shape, _arrays.wire_dtype(self._view))
+        return np.empty(self._view.shape, _ndarrays.wire_dtype(self._view))
 
     def _unpack(self) -> None:
         if not have_same_bytes(self._view, self._packed):
@@ -141,7 +140,7 @@ def _split(view: Any, most: int) -> Iterator[Any]:
 def have_same_bytes(ours: Array, theirs: Array) -> bool:
     """Compares the forms on the wire of two arrays on the host that have the same shape and type of elements."""
     pairs = zip(_split(ours, _COMPARED), _split(theirs, _COMPARED), strict=True)
-    return all(_arrays.packed(a).tobytes() == _arrays.packed(b).tobytes() for a, b in pairs)
+    return all(_ndarrays.packed(a).tobytes() == _ndarrays.packed(b).tobytes() for a, b in pairs)
 
 
 def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:

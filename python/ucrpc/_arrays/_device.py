@@ -1,4 +1,4 @@
-"""torch's tensors on a GPU or another accelerator. `_staging.py` moves their bytes."""
+"""torch's tensors on a GPU or another accelerator. `_gpu/_staging.py` moves their bytes."""
 
 import sys
 import types

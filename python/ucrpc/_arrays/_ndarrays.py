@@ -61,7 +61,7 @@ def is_packed(array: Array) -> bool:
 
 
 def packed(array: Array) -> Array:
-    """A tensor on a device stays as it is, until `_staging.py` takes it."""
+    """A tensor on a device stays as it is, until `_gpu/_staging.py` takes it."""
     return array if is_packed(array) or isinstance(array, OnDevice) else packed_copy(array)
 
 

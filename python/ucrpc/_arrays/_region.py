@@ -8,10 +8,9 @@ import numpy as np
 from numpy.typing import DTypeLike
 
 from .. import _native
-from .._core import _sans_io as _steps
+from .._core import _sans_io
 from .._gpu import _staging
-from . import _dlpack, _dtypes
-from . import _ndarrays as _arrays
+from . import _dlpack, _dtypes, _ndarrays
 from ._dtypes import Array
 from ._ndarrays import ArrayLike
 
@@ -48,12 +47,12 @@ def freeze(arrays: Mapping[str, ArrayLike]) -> dict[str, Array]:
     arrays can read all of them. Each result takes a file descriptor, so freeze many arrays at once.
     For tensors on a GPU, this blocks until their current stream has done its work.
     """
-    originals = _arrays.to_arrays(arrays)
+    originals = _ndarrays.to_arrays(arrays)
     pieces = []
     end = 0
-    for array in _steps.run(_staging.to_host(list(originals.values()))):
+    for array in _sans_io.run(_staging.to_host(list(originals.values()))):
         offset = end + (-end % array.itemsize)
-        pieces.append((offset, _arrays.packed(array)))
+        pieces.append((offset, _ndarrays.packed(array)))
         end = offset + array.nbytes
     buffer = _native.freeze(max(end, 1), pieces)
     return {

@@ -8,7 +8,7 @@ from typing import Any, ParamSpec, Self, TypeAlias, TypeVar, Unpack, cast, overl
 from .. import _native
 from .._arrays import _device
 from .._codec._stream_items import Attached, Decoder, Encoded, encode_items, raw_message
-from .._core import _sans_io as _steps
+from .._core import _sans_io
 from .._core._errors import RpcError
 from .._core._file import File
 from .._core._reactor import finish
@@ -47,11 +47,11 @@ class AsyncChannel(Caller):
 
     async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         if self._hooks is not None:
-            return await _steps.run_async(self._hooked(method, message, options))
+            return await _sans_io.run_async(self._hooked(method, message, options))
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         if prepared.into or (_device.in_use and prepared.has_devices()):
-            return await _steps.run_async(self._exchange(method, message, prepared))
+            return await _sans_io.run_async(self._exchange(method, message, prepared))
         body, parts, route = await finish(native.call(method, message, prepared, parent()))
         return Reply(body, unpack_response(parts, prepared, body), route)
 
@@ -73,7 +73,7 @@ class AsyncChannel(Caller):
         call = self._hooked(method, producer.messages, options)
         sending = asyncio.create_task(send_all(requests, producer))
         try:
-            return await _steps.run_async(call)
+            return await _sans_io.run_async(call)
         except RpcError:
             producer.raise_error()
             raise
@@ -111,7 +111,7 @@ class AsyncChannel(Caller):
             return native.open(method, request, prepared, parent() if inherits else None)
 
         async def stage() -> None:
-            await _steps.run_async(self._stage(prepared, parent() if inherits else None, streams=True))
+            await _sans_io.run_async(self._stage(prepared, parent() if inherits else None, streams=True))
 
         stream = AsyncStream(start, request, decode)
         stream._call.interception = interception
@@ -175,7 +175,7 @@ class AsyncChannel(Caller):
         call = binding.start(args, kwargs)
         if isinstance(call, tuple):
             return binding.decode(await finish(call[0]), call[1])
-        return await _steps.run_async(call)
+        return await _sans_io.run_async(call)
 
     def _invoke_stream(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncStream[Any]:
         if binding.uploads:

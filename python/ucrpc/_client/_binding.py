@@ -8,8 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._codec._arguments import ARGUMENTS, TypedSignature, UnknownSignature
@@ -35,18 +34,18 @@ _MAX_WHOLE_ARRAYS = 10_000
 _ASK_AGAIN = 10.0
 
 
-def _needs_pieces(arrays: dict[str, Array]) -> bool:
+def _needs_chunks(arrays: dict[str, Array]) -> bool:
     """Arrays of `freeze` or a `Region` travel without a copy if they fit into one frame."""
-    size = _arrays.total_bytes(arrays)
+    size = _ndarrays.total_bytes(arrays)
     if size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(arrays) > _MAX_WHOLE_ARRAYS:
         return True
-    return size > _MAX_WHOLE_BYTES and not all(map(_arrays.is_native, arrays.values()))
+    return size > _MAX_WHOLE_BYTES and not all(map(_ndarrays.is_native, arrays.values()))
 
 
 def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
     """If the error is about a tensor, this adds its path, which the encoder does not know."""
     try:
-        _arrays.to_arrays({path: it for path, it in by_path(arguments) if hasattr(it, "__dlpack__")})
+        _ndarrays.to_arrays({path: it for path, it in by_path(arguments) if hasattr(it, "__dlpack__")})
     except Exception as named:
         if str(named).endswith(str(error)):
             error.args = named.args
@@ -87,7 +86,7 @@ class Binding:
         fills_file = isinstance(options.get("into"), File)
         # `to_targets` refuses a buffer without a name, because a result has no plain attachment.
         self._into = cast(
-            Mapping[str, _arrays.ArrayLike] | None, None if fills_file else self._options.pop("into", None)
+            Mapping[str, _ndarrays.ArrayLike] | None, None if fills_file else self._options.pop("into", None)
         )
         self._lends = self._options.pop("lend", False)
         # The class of a proxy need not be the server's, so its defaults may be others.
@@ -95,9 +94,9 @@ class Binding:
 
         # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
         exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
-        may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
+        may_use_chunks = exceeds_frames or isinstance(self._signature, TypedSignature)
         # No checksum covers the messages of a stream, which pieces are. Neither do they have a place for a file.
-        self._pieces_from = 0.0 if may_use_pieces and not (options.get("checksum") or fills_file) else math.inf
+        self._chunks_from = 0.0 if may_use_chunks and not (options.get("checksum") or fills_file) else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
         self._is_bare = not (options or self._may_get_huge or caller._hooks)
 
@@ -163,18 +162,18 @@ class Binding:
         options: CallOptions,
     ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         if is_deferred and packed is None and not self._lends:
-            arrays = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(arrays).items()}
+            arrays = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(arrays).items()}
         into = None if self._into is None else to_targets(self._into)
-        uploads = packed is None and bool(arrays) and _needs_pieces(arrays)
+        uploads = packed is None and bool(arrays) and _needs_chunks(arrays)
         downloads = self._may_get_huge
         if into:
-            downloads = _needs_pieces(into) or (downloads and not all(map(_arrays.is_native, into.values())))
-        if (uploads or downloads) and time.monotonic() >= self._pieces_from:
+            downloads = _needs_chunks(into) or (downloads and not all(map(_ndarrays.is_native, into.values())))
+        if (uploads or downloads) and time.monotonic() >= self._chunks_from:
             opening = Prepared({**options, "send": None if uploads else arrays}, CALL_OPTIONS)
             if opening.timeout is None:
                 # The channel's own timeout would end when the stream is open.
                 opening.timeout = self._caller._settings.timeout
-            call = self._in_pieces(channel, parent(), options, opening, message, arrays, into, uploads)
+            call = self._chunked(channel, parent(), options, opening, message, arrays, into, uploads)
             return self._caller._owning(into, call, opening) if into else call
 
         prepared = self._prepare(options, None if packed else arrays, into)
@@ -207,7 +206,7 @@ class Binding:
         if not (options or send or into):
             return None
         if send:
-            _arrays.check_frame(send, bad_request)
+            _ndarrays.check_frame(send, bad_request)
 
         prepared = Prepared({**options, "send": send} if send else options, CALL_OPTIONS)
         if into:
@@ -230,7 +229,7 @@ class Binding:
         except Malformed as error:
             raise bad_response(str(error)) from None
 
-    def _in_pieces(
+    def _chunked(
         self,
         channel: _native.Channel,
         served: _native.Request | None,
@@ -245,14 +244,14 @@ class Binding:
         if _device.in_use and _device.among([*arrays.values(), *(into or {}).values()]):
             yield from self._caller._stage(opening, served, sources=arrays.values() if uploads else (), into=into)
 
-        sender, pieces = _native.pipe()
+        sender, chunks = _native.pipe()
         try:
-            replies, *_ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
+            replies, *_ = yield channel.open(self.path + SUFFIX, chunks if uploads else message, opening, served)
         except Unimplemented as error:
             # A handler may raise this too, and must not run twice.
             if SUFFIX not in error.message:
                 raise
-            self._pieces_from = time.monotonic() + _ASK_AGAIN
+            self._chunks_from = time.monotonic() + _ASK_AGAIN
         else:
             return (yield from self._exchange(request, sender, replies, into))
 

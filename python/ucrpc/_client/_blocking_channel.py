@@ -8,10 +8,9 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterat
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._codec._stream_items import Attached, Decoder, Encoded, encode_item, raw_message, with_attachment
-from .._core import _sans_io as _steps
+from .._core import _sans_io
 from .._core._errors import RpcError
 from .._core._file import File, for_writing
 from .._core._futures import Started
@@ -142,7 +141,7 @@ def _start(binding: Binding, /, *args: Any, **kwargs: Any) -> Started:
     """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
     call = binding.start(args, kwargs, is_deferred=True)
     if not isinstance(call, tuple):
-        return _steps.start(call), binding.has_deadline
+        return _sans_io.start(call), binding.has_deadline
     call[0].start()
     return _result_of(*call, binding), binding.has_deadline
 
@@ -155,9 +154,9 @@ def _snapshots(options: CallOptions) -> CallOptions:
     """Copies what a call sends, so that its caller may change that while the call runs."""
     copied = options.copy()
     if (send := options.get("send")) is not None:
-        copied["send"] = {name: _arrays.snapshot(it) for name, it in _arrays.to_arrays(send).items()}
+        copied["send"] = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(send).items()}
     if (attachment := options.get("attachment")) is not None and not isinstance(attachment, File):
-        copied["attachment"] = _arrays.snapshot(_arrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
+        copied["attachment"] = _ndarrays.snapshot(_ndarrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
     return copied
 
 
@@ -184,16 +183,16 @@ class Channel(Caller):
 
     def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
         if self._hooks is not None:
-            return _steps.run(self._hooked(method, message, options))
+            return _sans_io.run(self._hooked(method, message, options))
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         if _device.in_use and prepared.has_devices():
-            return _steps.run(self._exchange(method, message, prepared))
+            return _sans_io.run(self._exchange(method, message, prepared))
 
         claim = claim_for(prepared.into, prepared) if prepared.into else None
         try:
             if claim is not None and claim.is_waiting:
-                _steps.run(self._wait_for(claim, prepared))
+                _sans_io.run(self._wait_for(claim, prepared))
             body, parts, route = native.call(method, message, prepared, parent()).wait()
             return Reply(body, unpack_response(parts, prepared, body), route)
         finally:
@@ -208,7 +207,7 @@ class Channel(Caller):
         if type(message) is not bytes:
             raise not_a_message(message)
         call = self._hooked(method, message, options if options.get("lend") else _snapshots(options))
-        return _steps.start(call), self._has_deadline(options)
+        return _sans_io.start(call), self._has_deadline(options)
 
     def upload(
         self, method: str, messages: Iterable[bytes | Attached[bytes] | File], **options: Unpack[CallOptions]
@@ -231,7 +230,7 @@ class Channel(Caller):
     def _upload(self, method: str, requests: Iterator[Encoded], options: CallOptions) -> Reply[bytes]:
         producer = Producer()
         try:
-            return _steps.run(self._hooked(method, producer.messages, options, lambda: _produce(requests, producer)))
+            return _sans_io.run(self._hooked(method, producer.messages, options, lambda: _produce(requests, producer)))
         except RpcError:
             producer.raise_error()
             raise
@@ -259,7 +258,7 @@ class Channel(Caller):
     ) -> Stream[T]:
         prepared = Prepared(options, STREAM_OPTIONS)
         if prepared.has_devices():
-            _steps.run(self._stage(prepared, parent(), streams=True))
+            _sans_io.run(self._stage(prepared, parent(), streams=True))
 
         if isinstance(request, bytes):
             messages, parts, route = native.open(method, request, prepared, parent()).wait()
@@ -332,7 +331,7 @@ class Channel(Caller):
         call = binding.start(args, kwargs)
         if isinstance(call, tuple):
             return binding.decode(call[0].wait(), call[1])
-        return _steps.run(call)
+        return _sans_io.run(call)
 
     def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

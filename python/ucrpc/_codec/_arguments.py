@@ -21,7 +21,7 @@ from . import _json, _stream_hints, _unset, _values
 from ._decorators import is_generator, signature_of
 from ._stream_items import Encoded
 from ._unset import NOTHING, Unset
-from ._validation import ENDS_OF_FLAGS, Audit, encode_by_name, flags_in, has_changed_keys
+from ._validation import ENDS_OF_FLAGS, Validation, encode_by_name, flags_in, has_changed_keys
 from ._values import Converter, key_text, scalar_type, simplifier
 
 # The annotations that are checked, and the types that each accepts.
@@ -211,16 +211,16 @@ class TypedSignature(Signature):
         try:
             message, arrays, has_other_keys = _native.encode(arguments, simplifier, key_text, packs, True)
             if self._watches_arguments:
-                self._audit_arguments(arguments, has_other_keys and has_changed_keys(message))
+                self._validate_arguments(arguments, has_other_keys and has_changed_keys(message))
         except Malformed as change:
             raise _refusal(change) from None
         return message, arrays
 
-    def _audit_arguments(self, arguments: dict[str, Any], may_lose_keys: bool) -> None:
+    def _validate_arguments(self, arguments: dict[str, Any], may_lose_keys: bool) -> None:
         for name, value in arguments.items():
             slot = self._slots.get(name if self._others is None or name in self._named else self._others)
             if slot is not None and slot.watches_sending:
-                slot.audit.sending(value, may_lose_keys)
+                slot.validation.sending(value, may_lose_keys)
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
@@ -265,13 +265,13 @@ class TypedSignature(Signature):
             slot = self._slots[name if self._others is None or name in self._named else self._others]
             if flags:
                 try:
-                    slot.audit.check_flags(plain, *flags[name])
+                    slot.validation.check_flags(plain, *flags[name])
                 except Malformed as change:
                     raise InvalidArgument(str(change)) from None
             try:
                 arguments[name] = slot.converter.convert(plain, unset)
                 if slot.watches_receiving:
-                    slot.audit.received(plain, arguments[name], message)
+                    slot.validation.received(plain, arguments[name], message)
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
             except Exception as error:
@@ -293,23 +293,23 @@ class _Slot:
         self.converter = Converter(hint, what)
         self.has_models = self.converter.has_models
         self.watches_sending = self.watches_receiving = True
-        self._audit: Audit | None = None
+        self._validation: Validation | None = None
         # An item of this class travels as the attachment of an empty message.
         self._arrow = hint if _arrow.is_arrow(hint) else None
 
     @property
-    def audit(self) -> Audit:
+    def validation(self) -> Validation:
         """It is made at the first call, because a model may refer to classes that are defined after the method."""
-        if self._audit is None:
-            audit = self._audit = Audit(self.converter, self.what, self._is_argument)
-            self.watches_sending, self.watches_receiving = audit.watches_sending, audit.watches_receiving
-        return self._audit
+        if self._validation is None:
+            validation = self._validation = Validation(self.converter, self.what, self._is_argument)
+            self.watches_sending, self.watches_receiving = validation.watches_sending, validation.watches_receiving
+        return self._validation
 
     def encode(self, value: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
         """Encodes a value that is a whole message. Raises `Malformed` if it would arrive as another one."""
         message, arrays, has_other_keys = _native.encode(value, simplifier, key_text, packs)
         if self.watches_sending:
-            self.audit.sending(value, has_other_keys and has_changed_keys(message))
+            self.validation.sending(value, has_other_keys and has_changed_keys(message))
         return message, arrays
 
     def decode(self, message: bytes, arrays: dict[str, Array], max_repeated: float) -> Any:
@@ -318,7 +318,7 @@ class _Slot:
         try:
             value = self.converter.convert(plain, _unset.find(message, plain) if self.has_models else NOTHING)
             if self.watches_receiving:
-                self.audit.received(plain, value, message)
+                self.validation.received(plain, value, message)
         except Malformed as error:
             subject = "an item" if self._is_argument else "the result"
             raise Malformed(f"{subject} does not fit its annotation: {error}") from None

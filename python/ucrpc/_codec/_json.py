@@ -10,8 +10,7 @@ import msgspec
 import numpy as np
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from ._stream_items import Encoded
@@ -47,7 +46,7 @@ def _simplify(value: Any) -> Any:
         return bytes(value)
 
     try:
-        return _arrays.to_array(value)
+        return _ndarrays.to_array(value)
     except TypeError:
         if hasattr(value, "__dlpack__"):
             raise
@@ -156,12 +155,12 @@ def to_item(message: bytes, found: dict[str, Array]) -> Encoded:
     """A message of a stream. Its arrays follow the JSON, unless Arrow's data is among them: then they are attached."""
     if not found:
         return message
-    arrays = _arrays.to_arrays(found)
+    arrays = _ndarrays.to_arrays(found)
     text, trailer = _layout.describe(arrays)
-    head, packed = b"%b\n%b\n" % (message, text.encode()), [*map(_arrays.packed, arrays.values())]
+    head, packed = b"%b\n%b\n" % (message, text.encode()), [*map(_ndarrays.packed, arrays.values())]
     if not any(it.dtype.names for it in packed) or _device.among(packed):
         return [head, *packed, trailer]
-    return head, packed[0] if len(packed) == 1 and _arrays.is_immutable(packed[0]) else _native.copy_of(
+    return head, packed[0] if len(packed) == 1 and _ndarrays.is_immutable(packed[0]) else _native.copy_of(
         [*packed, trailer]
     )
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Annotated, Any
 
 from . import _unset
-from ._type_tree import Search, Shape, is_model, shape_of
+from ._type_tree import Search, TypeNode, is_model, tree_of
 from ._unset import Unset
 
 _SCALARS = (str, int, float, bool, type(None))
@@ -20,7 +20,7 @@ class Restorer:
 
     def __init__(self, model: Any):
         self._model = model
-        self.shape = shape_of(model)
+        self.shape = tree_of(model)
         self._with_models = Search(self.shape, lambda it: is_model(it.kind)).above
         # Inside a union, it is not certain which model pydantic will choose.
         self._with_defaults = Search(self.shape, _has_defaults, enters_unions=False)
@@ -108,7 +108,7 @@ class Restorer:
                     if is_unset and type(value := fields.get(name, ...)) is type(default) and value == default:
                         del fields[name]
 
-    def _as_input(self, shape: Shape, plain: Any, converted: dict[str, Any]) -> Any:
+    def _as_input(self, shape: TypeNode, plain: Any, converted: dict[str, Any]) -> Any:
         """What the sender's constructors have got, with aliases in place of names."""
         if not isinstance(plain, list | dict) or not (shape in self._with_models or is_model(shape.kind)):
             return plain
@@ -153,7 +153,7 @@ def _scalar_defaults(model: Any) -> dict[str, Any]:
     return {name: it.default for name, it in model.model_fields.items() if type(it.default) in _SCALARS}
 
 
-def _has_defaults(shape: Shape) -> bool:
+def _has_defaults(shape: TypeNode) -> bool:
     return is_model(shape.kind) and not shape.options and bool(_scalar_defaults(shape.kind))
 
 

@@ -11,29 +11,28 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from .._arrays import _device
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _ndarrays
 from .._arrays._dtypes import Array
 from . import _json, _unset, _values
-from ._type_tree import COLLECTIONS, Search, Shape, has_post_init, is_model, shape_of
+from ._type_tree import COLLECTIONS, Search, TypeNode, has_post_init, is_model, tree_of
 from ._values import Converter, are_equal, have_one_form
 
 _SCALARS = frozenset([str, bytes, int, float, bool, type(None)])
 
 
-class Rehearsal:
+class RoundTrip:
     """Knows one annotation that has classes with `__post_init__`."""
 
     def __init__(self, converter: Converter):
         self._converter = converter
-        self._seen_by_code = Search(shape_of(converter.hint), _may_run_code)
+        self._seen_by_code = Search(tree_of(converter.hint), _may_run_code)
 
     def change_in(self, value: Any) -> str | None:
         """Says which field would arrive with another value."""
         message, arrays = _values.encode(value)
         seen = _values.encode([it for _, it in self._seen_by_code.columns(value)])[1] if arrays else {}
-        addresses = set(map(_arrays.address, seen.values()))
-        unseen = {name for name, it in arrays.items() if _arrays.address(it) not in addresses}
+        addresses = set(map(_ndarrays.address, seen.values()))
+        unseen = {name for name, it in arrays.items() if _ndarrays.address(it) not in addresses}
 
         change = self._try(value, message, arrays, unseen)
         # An array that is made anew for each encoding counts as unseen, so only a trial with all arrays is certain.
@@ -56,8 +55,8 @@ class Rehearsal:
         return next(changes(value, restored, arrays, copies), None)
 
 
-def _may_run_code(shape: Shape) -> bool:
-    """Shapes do not show what is inside a class of attrs, or what a type variable stands for."""
+def _may_run_code(shape: TypeNode) -> bool:
+    """Type trees do not show what is inside a class of attrs, or what a type variable stands for."""
     kind = shape.kind
     return has_post_init(kind) or is_model(kind) or hasattr(kind, "__attrs_attrs__") or isinstance(kind, typing.TypeVar)
 
@@ -71,9 +70,9 @@ def changes_as_own_class(values: Iterable[Any]) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _for_list_of(kind: Any) -> Rehearsal | None:
+def _for_list_of(kind: Any) -> RoundTrip | None:
     try:
-        return Rehearsal(Converter(types.GenericAlias(list, kind), kind.__name__)) if has_post_init(kind) else None
+        return RoundTrip(Converter(types.GenericAlias(list, kind), kind.__name__)) if has_post_init(kind) else None
     except TypeError:
         # No method can expect this class.
         return None

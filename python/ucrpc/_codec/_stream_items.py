@@ -5,7 +5,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from .. import _native
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _ndarrays
 from .._arrays._device import OnDevice
 from .._arrays._ndarrays import ArrayLike
 from .._core._file import File
@@ -67,10 +67,10 @@ def _to_attachment(data: ArrayLike | File) -> object:
     if type(data) is bytes:
         return data
 
-    [array] = _arrays.to_arrays({"data": data}).values()
+    [array] = _ndarrays.to_arrays({"data": data}).values()
     if isinstance(array, OnDevice):
         raise TypeError("the attachment of a stream's message must be on the host: copy the tensor there")
-    return array if _arrays.needs_no_snapshot(array) else _native.copy_of([_arrays.packed(array)])
+    return array if _ndarrays.needs_no_snapshot(array) else _native.copy_of([_ndarrays.packed(array)])
 
 
 def raw_message(message: object) -> bytes:

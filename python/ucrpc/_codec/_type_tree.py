@@ -34,24 +34,24 @@ def has_post_init(kind: Any) -> bool:
 
 
 @dataclasses.dataclass(eq=False)
-class Shape:
+class TypeNode:
     """One annotation. Its parts are `options`, `fields`, `positions` or `items`, and may lead back to it."""
 
     hint: Any
     kind: Any
     """The class or the special form, without its arguments."""
-    options: list["Shape"] = dataclasses.field(default_factory=list)
+    options: list["TypeNode"] = dataclasses.field(default_factory=list)
     """Those of a union other than `None`, or the one that `Annotated` or a root model wraps."""
-    fields: dict[str, "Shape"] = dataclasses.field(default_factory=dict)
+    fields: dict[str, "TypeNode"] = dataclasses.field(default_factory=dict)
     """Those that travel."""
-    positions: list["Shape"] = dataclasses.field(default_factory=list)
-    items: "Shape | None" = None
-    keys: "Shape | None" = None
+    positions: list["TypeNode"] = dataclasses.field(default_factory=list)
+    items: "TypeNode | None" = None
+    keys: "TypeNode | None" = None
 
-    def parts(self) -> list["Shape"]:
+    def parts(self) -> list["TypeNode"]:
         return [*self.options, *self.fields.values(), *self.positions, *filter(None, [self.items])]
 
-    def members(self, value: Any) -> Iterator[tuple[Any, "Shape", Any]]:
+    def members(self, value: Any) -> Iterator[tuple[Any, "TypeNode", Any]]:
         """The key, the shape and the value of each member, for an object of the program or for its form in JSON."""
         if self.options:
             inner = value.root if is_root_model(self.kind) and isinstance(value, self.kind) else value
@@ -68,7 +68,7 @@ class Shape:
         elif self.items and not self.keys and isinstance(value, COLLECTIONS):
             yield from ((index, self.items, it) for index, it in enumerate(value))
 
-    def columns(self, values: list[Any], parts: Set["Shape"]) -> Iterable[tuple["Shape", list[Any]]]:
+    def columns(self, values: list[Any], parts: Set["TypeNode"]) -> Iterable[tuple["TypeNode", list[Any]]]:
         """The members of all `values` that have one of the shapes `parts`, grouped by their shapes.
 
         The items of a collection are mostly of one type, and then no Python code runs for each of them.
@@ -96,7 +96,7 @@ class Shape:
     def _is_class_of(self, value: Any) -> bool:
         return self.kind in type(value).__mro__
 
-    def _option_for(self, value: Any) -> "Shape":
+    def _option_for(self, value: Any) -> "TypeNode":
         return self.options[0] if len(self.options) == 1 else max(self.options, key=lambda it: it._fit(value))
 
     def _fit(self, value: Any) -> tuple[int, int]:
@@ -115,7 +115,7 @@ class Shape:
         return int(bool(self.positions or (self.items and not self.keys)) and isinstance(value, COLLECTIONS)), 0
 
 
-def shape_of(hint: Any, known: dict[int, Shape] | None = None) -> Shape:
+def tree_of(hint: Any, known: dict[int, TypeNode] | None = None) -> TypeNode:
     """`known` has the shapes by the addresses of their annotations, which need not be hashable."""
     known = {} if known is None else known
     if id(hint) in known:
@@ -123,13 +123,13 @@ def shape_of(hint: Any, known: dict[int, Shape] | None = None) -> Shape:
     kind = typing.get_origin(hint) or hint
     if kind is not hint and isinstance(kind, type) and _fields_of(kind):
         # Each look at a generic class may make new objects of its annotations, so only the class ends a cycle.
-        return shape_of(kind, known)
+        return tree_of(kind, known)
 
-    shape = known[id(hint)] = Shape(hint, Any if kind is object else kind)
+    shape = known[id(hint)] = TypeNode(hint, Any if kind is object else kind)
     arguments = typing.get_args(hint)
 
-    def of(*hints: Any) -> list[Shape]:
-        return [shape_of(it, known) for it in hints]
+    def of(*hints: Any) -> list[TypeNode]:
+        return [tree_of(it, known) for it in hints]
 
     if kind in (typing.Union, types.UnionType):
         shape.options = of(*(it for it in arguments if it is not types.NoneType))
@@ -185,10 +185,14 @@ class Search:
     """Finds the parts of values whose shapes are `wanted`. It visits nothing else, and is false if there are none."""
 
     def __init__(
-        self, root: Shape, wanted: Callable[[Shape], object], enters_models: bool = True, enters_unions: bool = True
+        self,
+        root: TypeNode,
+        wanted: Callable[[TypeNode], object],
+        enters_models: bool = True,
+        enters_unions: bool = True,
     ):
         self._root = root
-        holders: dict[Shape, list[Shape]] = {root: []}
+        holders: dict[TypeNode, list[TypeNode]] = {root: []}
         pending = [root]
         while pending:
             shape = pending.pop()
@@ -199,7 +203,7 @@ class Search:
                 holders.setdefault(part, []).append(shape)
 
         self._wanted = set(filter(wanted, holders))
-        self.above: set[Shape] = set()
+        self.above: set[TypeNode] = set()
         """The shapes that have a wanted one inside."""
         pending = list(self._wanted)
         while pending:
@@ -211,11 +215,11 @@ class Search:
     def __bool__(self) -> bool:
         return bool(self._wanted)
 
-    def columns(self, value: Any) -> Iterator[tuple[Shape, list[Any]]]:
+    def columns(self, value: Any) -> Iterator[tuple[TypeNode, list[Any]]]:
         """All wanted parts of the value, in lists that have one shape each."""
         return self.columns_of([value])
 
-    def columns_of(self, roots: list[Any]) -> Iterator[tuple[Shape, list[Any]]]:
+    def columns_of(self, roots: list[Any]) -> Iterator[tuple[TypeNode, list[Any]]]:
         """Like `columns`, for many values at once."""
         pending = [(self._root, roots)]
         while pending:
@@ -225,5 +229,5 @@ class Search:
             if shape in self.above:
                 pending += [it for it in shape.columns(values, self._visited) if it[1]]
 
-    def find(self, value: Any) -> Iterator[tuple[Shape, Any]]:
+    def find(self, value: Any) -> Iterator[tuple[TypeNode, Any]]:
         return ((shape, it) for shape, values in self.columns(value) for it in values)

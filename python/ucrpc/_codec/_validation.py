@@ -25,8 +25,8 @@ from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from . import _json, _unset, _values
 from ._pydantic_models import restorer_of
-from ._round_trip import Rehearsal, changes, changes_as_own_class, lost_private
-from ._type_tree import COLLECTIONS, Search, Shape, is_model, shape_of
+from ._round_trip import RoundTrip, changes, changes_as_own_class, lost_private
+from ._type_tree import COLLECTIONS, Search, TypeNode, is_model, tree_of
 from ._values import Converter, are_equal, have_one_form
 
 # What JSON makes of keys that are numbers, dates, UUIDs or constants. The values of other messages are not searched.
@@ -47,7 +47,7 @@ _EXACT = float(2**53)
 _ROUNDED = "a float cannot hold one of its integers: annotate int, or send float(number)"
 
 
-class Audit:
+class Validation:
     """The rules for the values of one annotation. `what` names its parameter or result.
 
     A result may have unknown fields, which its caller cannot miss. Ignoring one in an argument would change the call.
@@ -55,10 +55,10 @@ class Audit:
 
     def __init__(self, converter: Converter, what: str, is_argument: bool):
         self._what = what
-        root = shape_of(converter.hint)
-        self._rehearsal = Rehearsal(converter) if converter.has_post_init else None
+        root = tree_of(converter.hint)
+        self._round_trip = RoundTrip(converter) if converter.has_post_init else None
         self._models = Search(root, lambda it: is_model(it.kind) and restorer_of(it.kind).may_change, False) or None
-        self._checks: dict[Shape, Callable[[Any], object]] = {}
+        self._checks: dict[TypeNode, Callable[[Any], object]] = {}
         self._constrained = Search(root, self._add_check, False) or None
         self._text_keys = Search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str))) or None
         self._lossy = Search(root, lambda it: _has_times(it) or _is_record(it)) or None
@@ -66,7 +66,7 @@ class Audit:
         self._floats = Search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar)) or None
         self._parsed_keys = Search(root, lambda it: it.keys and it.keys.kind not in (Any, str)) or None
 
-        self.watches_sending = bool(self._models or self._text_keys or self._lossy or self._rehearsal)
+        self.watches_sending = bool(self._models or self._text_keys or self._lossy or self._round_trip)
         self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
     def sending(self, value: Any, may_lose_keys: bool) -> None:
@@ -81,12 +81,12 @@ class Audit:
         if self._text_keys and may_lose_keys:
             self._refuse(_lost_keys(self._dictionaries(value)))
 
-        if self._rehearsal:
-            self._refuse(self._rehearsal.change_in(value))
+        if self._round_trip:
+            self._refuse(self._round_trip.change_in(value))
 
     def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
         """Raises `Malformed` if what `encode_by_name` has found in an argument matters under this annotation."""
-        if has_changing_model and (self._models or self._rehearsal):
+        if has_changing_model and (self._models or self._round_trip):
             self._refuse("a union, a validator, __post_init__ or a private attribute changes it: a proxy says where")
         if has_other_keys and self._text_keys:
             keys = itertools.chain.from_iterable(self._dictionaries(plain))
@@ -126,7 +126,7 @@ class Audit:
             if huge := {it for it in values if isinstance(it, float) and not -_EXACT < it < _EXACT}:
                 _check_integers(plain, value, huge)
 
-    def _add_check(self, shape: Shape) -> bool:
+    def _add_check(self, shape: TypeNode) -> bool:
         """msgspec makes these values, and knows nothing of pydantic's constraints."""
         if dataclasses.is_dataclass(shape.kind) and hasattr(shape.kind, "__pydantic_validator__"):
             self._checks[shape] = functools.partial(_check_dataclass, shape.kind)
@@ -244,7 +244,7 @@ def _lost_keys(dictionaries: Iterable[Mapping[Any, Any]]) -> str | None:
     return None
 
 
-def _has_times(shape: Shape) -> bool:
+def _has_times(shape: TypeNode) -> bool:
     return (shape.keys or shape).kind in _TIMES
 
 
@@ -268,7 +268,7 @@ def _records_in(kind: Any) -> Search:
     return Search(restorer_of(kind).shape, _is_record)
 
 
-def _lost_fields(shape: Shape, values: list[Any]) -> str | None:
+def _lost_fields(shape: TypeNode, values: list[Any]) -> str | None:
     """What these values would lose when they arrive as the class of `shape`."""
     others: set[Any] = set(map(type, values)) - {shape.kind}
     for kind in others:
@@ -292,7 +292,7 @@ def _lost_fields(shape: Shape, values: list[Any]) -> str | None:
     return None
 
 
-def _unknown_field(shape: Shape, names: Iterable[Any]) -> str | None:
+def _unknown_field(shape: TypeNode, names: Iterable[Any]) -> str | None:
     if unknown := set(names).difference(_known_keys(shape)):
         return f"{shape.kind.__name__} has no field {min(map(str, unknown))!r:.80}: annotate a class that has it"
     return None
@@ -344,7 +344,7 @@ def _lost_exclusions(models: Iterable[Any]) -> str | None:
     return None
 
 
-def _is_record(shape: Shape) -> bool:
+def _is_record(shape: TypeNode) -> bool:
     """Returns true for a class that the receiver makes of its fields. `BaseModel` itself stands for any model."""
     kind = shape.kind
     if is_model(kind):
@@ -357,7 +357,7 @@ def _is_record(shape: Shape) -> bool:
     )
 
 
-def _drops_unknown(shape: Shape) -> bool:
+def _drops_unknown(shape: TypeNode) -> bool:
     """A model can say what it does with unknown fields, or read them in code of its own."""
     kind = shape.kind
     if not _is_record(shape) or shape.options or shape.positions:
@@ -370,7 +370,7 @@ def _drops_unknown(shape: Shape) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _known_keys(shape: Shape) -> Set[str | None]:
+def _known_keys(shape: TypeNode) -> Set[str | None]:
     if is_model(shape.kind):
         return restorer_of(shape.kind).keys
     if issubclass(shape.kind, msgspec.Struct):
@@ -403,7 +403,7 @@ def _change_in(model: Any, kind: Any) -> str | None:
     return next(changes(model, restored, arrays, copies), None) or difference or lost_private(model, restored, restore)
 
 
-def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
+def _difference(shape: TypeNode, sent: Any, got: Any, path: str) -> str | None:
     """Never has the values, which may be secrets. Their types matter only where the annotation allows several."""
     if shape.kind is Any or are_equal(sent, got):
         return None
@@ -438,5 +438,5 @@ def _difference(shape: Shape, sent: Any, got: Any, path: str) -> str | None:
     return None
 
 
-def _class_of(shape: Shape) -> Any:
+def _class_of(shape: TypeNode) -> Any:
     return _class_of(shape.options[0]) if shape.kind is typing.Annotated else shape.kind

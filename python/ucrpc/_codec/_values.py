@@ -24,8 +24,7 @@ import msgspec.inspect as kinds
 import numpy as np
 
 from .. import _native
-from .._arrays import _arrow, _dlpack, _dtypes
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _arrow, _dlpack, _dtypes, _ndarrays
 from .._arrays._cursor import have_same_bytes
 from .._arrays._device import OnDevice
 from .._arrays._dtypes import Array
@@ -91,7 +90,7 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
     msgspec gets no containers, because it would silently merge keys and drop attributes inside them.
     """
     if issubclass(kind, np.ndarray | memoryview) or is_tensor(kind):
-        return _arrays.to_array
+        return _ndarrays.to_array
     if _arrow.is_arrow(kind):
         return _arrow.to_array
     if issubclass(kind, enum.Enum):
@@ -135,7 +134,7 @@ def _simplify(value: Any) -> Any:
     if isinstance(value, np.generic) and (value.dtype.kind in "biufSU" or value.dtype.name in _dtypes.EXTENDED):
         return value.item()
     if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
-        return _arrays.to_array(value)
+        return _ndarrays.to_array(value)
     if isinstance(value, pathlib.PurePath) or type(value).__module__ == "pydantic.networks":
         return str(value)
 

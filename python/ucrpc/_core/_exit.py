@@ -31,7 +31,7 @@ futures: dict[concurrent.futures.Future[Any], bool] = {}
 _is_interrupted = False
 
 has_begun = False
-"""From then on, no job of `_copiers.py` begins or reports its end."""
+"""From then on, no job of `_gpu/_copiers.py` begins or reports its end."""
 
 # An entry for each thread that may be inside torch.
 _awaited: set[object] = set()

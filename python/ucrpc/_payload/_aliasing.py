@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _ndarrays
 from .._arrays._cursor import have_same_bytes
 from .._arrays._device import OnDevice
 from .._arrays._dtypes import Array
@@ -36,7 +36,7 @@ def _owns_memory(array: Array) -> bool:
 
 
 def _block(path: str, array: Array) -> _Block:
-    first = _arrays.address(array)
+    first = _ndarrays.address(array)
     start, end, dimensions = _layout(array.shape, array.strides, array.itemsize)
     return _Block(first + start, first + end, path, dimensions)
 
@@ -87,7 +87,7 @@ def _first_row(block: _Block, origin: int, stride: int) -> _Block:
 
 def are_identical(arrays: list[Array]) -> bool:
     """Returns true if the arrays have each element at the same address, as tied weights do."""
-    places = {(_staging.device_of([it]), _arrays.address(it), it.shape, it.strides, it.dtype) for it in arrays}
+    places = {(_staging.device_of([it]), _ndarrays.address(it), it.shape, it.strides, it.dtype) for it in arrays}
     return len(places) == 1
 
 

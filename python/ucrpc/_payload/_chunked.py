@@ -1,6 +1,7 @@
-"""A message with its arrays as a whole stream, so that neither side holds a copy of them.
+"""Chunked transfer: a message with its arrays as a whole stream, so that neither side holds a copy of them.
 
-`docs/internals/wire-format.md` defines the format. `_binding.py` calls in this way, and `_served_pieces.py` serves.
+The manual calls this a call "in pieces", and `docs/internals/wire-format.md` defines the format. `_client/_binding.py`
+makes such calls, and `_server/_chunked_calls.py` serves them.
 
 These calls have a method of their own, so a server that does not know them refuses the call before any handler runs.
 They change retries and keep the handler's thread, so only typed services and a `max_message` of 2 GiB or more use
@@ -16,8 +17,7 @@ from collections.abc import Callable, Set
 import numpy as np
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._arrays._cursor import Cursor, Filled
 from .._arrays._dtypes import Array
 from .._arrays._layout import Form, Malformed
@@ -25,8 +25,7 @@ from .._core import _errno
 from .._core._errors import ResourceExhausted, RpcError, bad_request, bad_response
 from .._core._sans_io import Steps
 from .._gpu import _staging
-from . import _aliasing as _ties
-from . import _targets
+from . import _aliasing, _targets
 
 # It follows the name of a method.
 SUFFIX = ":pieces"
@@ -52,8 +51,8 @@ class Outgoing:
     """A message that is about to leave. Raises if it is above the `max_message` of the channel or the server."""
 
     def __init__(self, message: bytes, arrays: dict[str, Array], limit: int, whose: str):
-        arrays = _arrays.to_arrays(arrays)
-        self.size = len(message) + _arrays.total_bytes(arrays)
+        arrays = _ndarrays.to_arrays(arrays)
+        self.size = len(message) + _ndarrays.total_bytes(arrays)
         # These are the codes of a message that travels whole.
         _check_size(self.size, limit, whose, bad_response if whose == "server" else bad_request)
         self._head = b"%b\n%b\n" % (message, _native.describe(arrays).encode())
@@ -65,7 +64,7 @@ class Outgoing:
         """Returns false if the peer has stopped reading, or has already replied. The caller has waited for devices."""
         device = _staging.device_of(self.arrays)
         if self.size <= _SINGLE and device is None:
-            return bool((yield sender.send([self._head, *map(_arrays.packed, self.arrays)])))
+            return bool((yield sender.send([self._head, *map(_ndarrays.packed, self.arrays)])))
 
         if self.size < _BATCH:
             batches = None
@@ -139,7 +138,7 @@ class Incoming:
         for path, name in names.items():
             self._targets[name].append(into[path])
 
-        if groups := _ties.groups(into):
+        if groups := _aliasing.groups(into):
             self._failure = Malformed if what == "request" else ValueError
             positions = {name: at for at, name in enumerate(self._forms)}
             for group in groups:
@@ -150,14 +149,14 @@ class Incoming:
         """Prepares the check of targets that share memory. `group` has their paths in the order of the message."""
         sources = {names[path] for path in group}
         has_other_targets = sum(len(self._targets[name]) for name in sources) > len(group)
-        is_tied = _ties.are_identical([into[path] for path in group])
+        is_tied = _aliasing.are_identical([into[path] for path in group])
         if is_tied and len(sources) == 1:
             return
 
         is_streamed = is_tied and not has_other_targets and sources.isdisjoint(self.arrays)
         for path in group:
             name = names[path]
-            text = functools.partial(_ties.conflict, path, group, what)
+            text = functools.partial(_aliasing.conflict, path, group, what)
             if not is_streamed:
                 self._overlapping.setdefault(name, []).append((into[path], text))
             elif name != names[group[0]]:
@@ -221,7 +220,7 @@ class Incoming:
 
         for name, watched in self._overlapping.items():
             for target, text in watched:
-                if not (self._conflicts or (yield from _ties.holds(target, sources[name]))):
+                if not (self._conflicts or (yield from _aliasing.holds(target, sources[name]))):
                     self._conflicts.append(text())
         if self._conflicts:
             raise self._failure(self._conflicts[0])

@@ -8,8 +8,7 @@ from typing import Any, Literal, TypeAlias, TypedDict
 import numpy as np
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
 from .._client._interceptors import ClientInterceptor
@@ -263,12 +262,12 @@ class Prepared:
             else:
                 send = {_layout.PLAIN: attachment}
         if send is not None:
-            arrays = _arrays.to_arrays(send)
+            arrays = _ndarrays.to_arrays(send)
             if is_deferred:
-                arrays = {name: _arrays.packed_copy(it) for name, it in arrays.items()}
+                arrays = {name: _ndarrays.packed_copy(it) for name, it in arrays.items()}
             else:
-                arrays = {name: _arrays.packed(it) for name, it in arrays.items()}
-                self.is_lent = not all(map(_arrays.is_immutable, arrays.values()))
+                arrays = {name: _ndarrays.packed(it) for name, it in arrays.items()}
+                self.is_lent = not all(map(_ndarrays.is_immutable, arrays.values()))
         self.metadata, self.send = with_description(options.get("metadata"), arrays, attachment is not None)
 
         self._expected = ("", b"")
@@ -289,7 +288,7 @@ class Prepared:
 
     def receive_into(self, into: dict[str, Array]) -> None:
         self.into = into
-        if _arrays.total_bytes(into) >= _DIRECT_FROM and all(map(_arrays.is_packed, into.values())):
+        if _ndarrays.total_bytes(into) >= _DIRECT_FROM and all(map(_ndarrays.is_packed, into.values())):
             self.targets = list(into.values())
             self._expected = _layout.describe(into)
             if trailer := self._expected[1]:

@@ -13,10 +13,9 @@ from .._core import _metadata
 from .._core._errors import bad_response
 from .._core._sans_io import Steps
 from .._gpu import _staging
-from . import _aliasing as _ties
-from . import _targets
+from . import _aliasing, _targets
 from ._options import Prepared
-from ._weak_buffer import Whereabouts
+from ._weak_buffer import WeakBufferRef
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -55,7 +54,7 @@ class Contents:
         """Targets on a device that are not filled yet, and their sources."""
         self.tied_uploads: Sequence[tuple[Array, Array, str]] = ()
         """Uploads whose targets share memory, each with the text of its error."""
-        self.elsewhere: dict[str, Whereabouts] | None = None
+        self.elsewhere: dict[str, WeakBufferRef] | None = None
         """Arrays of the caller that must not be kept. `sources` and `arrays` have placeholders for them."""
         self.written = 0
         """The bytes of the attachment that are in the caller's file instead."""
@@ -64,7 +63,7 @@ class Contents:
     def with_targets(cls, metadata: dict[str, Any], others: dict[str, Array], targets: dict[str, Array]) -> "Contents":
         """The contents of a response whose `targets` are the caller's memory, which is the caller's again."""
         contents = cls(metadata, others | targets, frozenset(targets))
-        if elsewhere := {name: found for name, it in targets.items() if (found := Whereabouts.of(it))}:
+        if elsewhere := {name: found for name, it in targets.items() if (found := WeakBufferRef.of(it))}:
             contents.elsewhere = elsewhere
             contents.sources |= dict.fromkeys(elsewhere, _NO_BYTES)
         return contents
@@ -241,7 +240,7 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
         if given[path] is target:
             np.copyto(target, sources[names[path]])
 
-    tied_uploads = _check_ties(into, sources, names)
+    tied_uploads = _check_aliasing(into, sources, names)
 
     placed = {name: given[path] for path, name in names.items()} | given
     contents = Contents.with_targets(metadata, sources, placed)
@@ -251,15 +250,15 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
     return contents
 
 
-def _check_ties(
+def _check_aliasing(
     into: dict[str, Array], sources: dict[str, Array], names: dict[str, str]
 ) -> list[tuple[Array, Array, str]]:
     """Raises if a target has overwritten another's values. Returns what can be checked only after the upload."""
     later: list[tuple[Array, Array, str]] = []
-    for group in _ties.groups(into):
-        is_tied = _ties.are_identical([into[path] for path in group])
+    for group in _aliasing.groups(into):
+        is_tied = _aliasing.are_identical([into[path] for path in group])
         for path in group:
-            source, text = sources[names[path]], _ties.conflict(path, group, "response")
+            source, text = sources[names[path]], _aliasing.conflict(path, group, "response")
             held = sources[names[group[0]]] if is_tied else into[path]
             if isinstance(held, _device.OnDevice):
                 later.append((held, source, text))
@@ -286,7 +285,7 @@ def receive_response(response: Response, prepared: Prepared) -> Steps[Reply[byte
     if contents is not None and contents.uploads is not None:
         yield from _staging.copy(*contents.uploads)
         for target, source, text in contents.tied_uploads:
-            if not (yield from _ties.holds(target, source)):
+            if not (yield from _aliasing.holds(target, source)):
                 raise ValueError(text)
         contents.uploads, contents.tied_uploads = None, ()
     return Reply(message, contents, route)

@@ -6,8 +6,7 @@ from typing import Any
 
 import numpy as np
 
-from .._arrays import _dtypes
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _dtypes, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._layout import PLAIN, Form
 from .._arrays._ndarrays import ArrayLike
@@ -28,7 +27,7 @@ def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
-    targets = _arrays.to_arrays(into)
+    targets = _ndarrays.to_arrays(into)
     for name, array in targets.items():
         if not array.flags.writeable:
             raise ValueError(f"into[{name!r}] is read-only")
@@ -40,7 +39,7 @@ def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
 def to_buffer(into: Any) -> dict[str, Array]:
     """The target for `into=buffer`, which is one array of all its bytes."""
     try:
-        target = _arrays.to_array(into)
+        target = _ndarrays.to_array(into)
     except TypeError as error:
         raise TypeError(f'into takes a buffer, or arrays with names as in {{"x": x}}: {error}') from None
     if not isinstance(target, np.ndarray):

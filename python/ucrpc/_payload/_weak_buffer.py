@@ -11,11 +11,11 @@ from typing import Any, Self
 
 import numpy as np
 
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _ndarrays
 from .._arrays._dtypes import Array
 
 
-class Whereabouts:
+class WeakBufferRef:
     """The place of an array in an object that can be closed or resized."""
 
     __slots__ = ("_dtype", "_offset", "_original", "_owner", "_shape", "_strides")
@@ -23,7 +23,9 @@ class Whereabouts:
     def __init__(self, target: Array, owner: Any):
         self._original = weakref.ref(target)
         self._owner = owner
-        self._offset = _arrays.address(target) - _arrays.address(np.frombuffer(owner, np.uint8)) if target.size else 0
+        self._offset = (
+            _ndarrays.address(target) - _ndarrays.address(np.frombuffer(owner, np.uint8)) if target.size else 0
+        )
         self._shape = target.shape
         self._strides = target.strides
         self._dtype = target.dtype
@@ -33,7 +35,7 @@ class Whereabouts:
         """Returns `None` if keeping `target` itself restricts nothing."""
         if not isinstance(target, np.ndarray) or target.base is None:
             return None
-        owner = _arrays._owner(target)
+        owner = _ndarrays._owner(target)
         return cls(target, owner) if isinstance(owner, mmap.mmap | bytearray | array.array) else None
 
     def find(self) -> Array:

@@ -15,7 +15,7 @@ from ._context import check_alive
 T = TypeVar("T")
 
 
-class Visit(Generic[T]):
+class AsyncBridge(Generic[T]):
     """An `async with` on a loop, whose body runs on the thread that enters this. Entering and leaving block it.
 
     One task enters and leaves the manager, as `asyncio.timeout` and the tokens of context variables require.

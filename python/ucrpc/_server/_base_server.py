@@ -17,7 +17,7 @@ from .._core._threads import Thread, new_lock, start_thread
 from .._native import Tls
 from .._payload._options import MAX_MESSAGE, check_names, check_types
 from ._async_bridge import SpareLoop
-from ._chunked_calls import Pieces
+from ._chunked_calls import ChunkedTransfers
 from ._context import Context
 from ._handler import Handler, Interceptor
 from ._runners import OnThread
@@ -112,11 +112,11 @@ def _identity(result: object, cx: Context) -> bytes:
     return result.encode()
 
 
-def _with_twins(handlers: list[Handler], pieces: Pieces) -> Iterator[Handler]:
+def _with_twins(handlers: list[Handler], chunked: ChunkedTransfers) -> Iterator[Handler]:
     for handler in handlers:
         yield handler
-        if pieces.serves(handler.offer):
-            yield dataclasses.replace(handler, pieces=pieces)
+        if chunked.serves(handler.offer):
+            yield dataclasses.replace(handler, chunked=chunked)
 
 
 class Plan:
@@ -139,9 +139,9 @@ class Plan:
         if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
             raise TypeError("interceptors and authenticators must be functions")
 
-        pieces = Pieces(self.settings.max_message)
+        chunked = ChunkedTransfers(self.settings.max_message)
         declared = [service._ucrpc_service() for service in services]
-        self._services = [(name, list(_with_twins(handlers, pieces))) for name, handlers in declared]
+        self._services = [(name, list(_with_twins(handlers, chunked))) for name, handlers in declared]
         methods = [handler for _, handlers in self._services for handler in handlers]
         self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
         if authenticator is not None:

@@ -1,4 +1,4 @@
-"""The server's side of calls whose result, and perhaps whose arguments, travel in pieces.
+"""The server's side of calls whose result, and perhaps whose arguments, travel as a chunked transfer.
 
 The transfers keep the thread of a plain handler, so that the next handler on that thread does not run in the middle of
 one. They run inside the interceptors, which may hold a lock on the arrays, unless the result has been copied.
@@ -10,8 +10,7 @@ import json
 from collections.abc import Iterable, Iterator
 
 from .. import _native
-from .._arrays import _device
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _ndarrays
 from .._arrays._layout import Malformed
 from .._core import _metadata
 from .._core._errors import Cancelled, ResourceExhausted, bad_request
@@ -37,7 +36,7 @@ class Offer(enum.Enum):
     ALWAYS = enum.auto()
 
 
-class Pieces:
+class ChunkedTransfers:
     """Limits the bytes of one message of a server, and those of all requests that its async handlers have."""
 
     def __init__(self, max_message: int):
@@ -86,10 +85,12 @@ class Pieces:
     ) -> None:
         """Ends the use of the handler's arrays. After a copy, interceptors can still add arrays to the response."""
         result = cx._result or {}
-        size = _arrays.total_bytes(result)
+        size = _ndarrays.total_bytes(result)
         if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
             # The arrays of a region are never copied.
-            is_detached = all(_arrays.is_immutable(it) or not _arrays.needs_no_snapshot(it) for it in result.values())
+            is_detached = all(
+                _ndarrays.is_immutable(it) or not _ndarrays.needs_no_snapshot(it) for it in result.values()
+            )
             cx._copy_result()
             if is_detached:
                 # A copy on a device is only queued so far.
@@ -114,7 +115,7 @@ class Pieces:
         await _wait_for_writers(response.arrays, cx, runner)
         sender = cx._open()
         # Interceptors may still call `cx.send`.
-        cx._is_in_pieces = True
+        cx._is_chunked = True
         if not await runner.transfer(response.send(sender, cx._request.batches())):
             raise Cancelled("nobody reads the result any more")
 

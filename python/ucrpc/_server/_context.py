@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Self
 
 from .. import _native
-from .._arrays import _device, _layout
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
 from .._core import _metadata
@@ -39,7 +38,7 @@ class Context(Received):
         "_file",
         "_has_written",
         "_held",
-        "_is_in_pieces",
+        "_is_chunked",
         "_is_plain",
         "_reads_packed",
         "_request",
@@ -79,7 +78,7 @@ class Context(Received):
         self._arguments: dict[str, Array] | None = None
         self._result: dict[str, Array] | None = None
         self._sender: _native.Sender | None = None
-        self._is_in_pieces = False
+        self._is_chunked = False
         self._reads_packed = False
         self._claim: _native.Claim | None = None
         self._has_written = False
@@ -138,7 +137,7 @@ class Context(Received):
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """
-        if self._request.is_answered and not self._is_in_pieces:
+        if self._request.is_answered and not self._is_chunked:
             raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")
         if self._response is None:
             self._response = ({}, {})
@@ -153,8 +152,8 @@ class Context(Received):
             self._file = None
             arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
-            for name, array in _arrays.to_arrays(arrays).items():
-                self._response[1][name] = _arrays.snapshot(array)
+            for name, array in _ndarrays.to_arrays(arrays).items():
+                self._response[1][name] = _ndarrays.snapshot(array)
         self._is_plain |= attachment is not None
 
     @property
@@ -175,7 +174,7 @@ class Context(Received):
     def _copy_result(self) -> None:
         if result := self._result:
             self._result = None
-            _arrays.check_frame(result, bad_response)
+            _ndarrays.check_frame(result, bad_response)
             self.send(result)
 
     def _on_devices(self) -> list[_device.OnDevice]:
@@ -188,10 +187,10 @@ class Context(Received):
             # Other tasks run meanwhile, and may change the result.
             self._copy_result()
 
-        result, self._result = _arrays.to_arrays(self._result or {}), None
-        _arrays.check_frame(result, bad_response)
+        result, self._result = _ndarrays.to_arrays(self._result or {}), None
+        _ndarrays.check_frame(result, bad_response)
         metadata, arrays = self._response or ({}, {})
-        arrays |= {name: it if _device.among([it]) else _arrays.snapshot(it) for name, it in result.items()}
+        arrays |= {name: it if _device.among([it]) else _ndarrays.snapshot(it) for name, it in result.items()}
 
         copies = yield from _staging.to_host(list(arrays.values()), self._check_awaited)
         self._response = metadata, dict(zip(arrays, copies, strict=True))
@@ -218,7 +217,7 @@ class Context(Received):
                 self._result = None
                 return request.reply_packed(message, packed)
 
-            is_short = _arrays.total_bytes(result) <= min(request.max_loan, _native.MAX_FRAME)
+            is_short = _ndarrays.total_bytes(result) <= min(request.max_loan, _native.MAX_FRAME)
             if host is not None and is_short and all(map(_may_lend, result.values())):
                 self._result = None
                 return host.reply(request, message, *with_description(None, result))
@@ -304,7 +303,7 @@ def _read(file: _native.OpenFile) -> Any:
 
 
 def _may_lend(array: Array) -> bool:
-    return _arrays.is_packed(array) and not _arrays.needs_no_snapshot(array)
+    return _ndarrays.is_packed(array) and not _ndarrays.needs_no_snapshot(array)
 
 
 current: contextvars.ContextVar[Context | None] = contextvars.ContextVar("ucrpc.context", default=None)

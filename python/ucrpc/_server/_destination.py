@@ -10,7 +10,7 @@ from .._arrays._layout import Malformed
 from .._codec import _json
 from .._codec._arguments import Signature
 from .._codec._decorators import signature_of
-from .._core import _sans_io as _steps
+from .._core import _sans_io
 from .._core._errors import InvalidArgument, bad_request
 from .._core._sans_io import Steps
 from .._gpu import _staging
@@ -18,7 +18,7 @@ from .._payload._chunked import Incoming
 from .._payload._ownership import Owner
 from .._payload._targets import by_path, to_targets
 from ._context import Context, check_alive
-from ._poisoning import Damage
+from ._poisoning import PoisonedMemory
 from ._runners import Runner
 
 Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
@@ -34,7 +34,9 @@ class Into:
 
 
 class Destination:
-    def __init__(self, path: str, into: Into, method: Callable[..., Any], signature: Signature, damage: Damage):
+    def __init__(
+        self, path: str, into: Into, method: Callable[..., Any], signature: Signature, poisoned: PoisonedMemory
+    ):
         choose = into.choose
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
@@ -48,7 +50,7 @@ class Destination:
         self.owner = Owner(path)
         self.may_be_partial = into.may_be_partial
         self._path = path
-        self._damage = damage
+        self._poisoned = poisoned
         self._choose = choose
         self._signature = signature
         self._is_exact = into.is_exact
@@ -97,7 +99,7 @@ class Destination:
                 await runner.transfer(_staging.wait_for_readers(targets.values(), cx._check_awaited))
                 check_alive(cx._request)
 
-        self._damage.check_load(self._path, targets.values())
+        self._poisoned.check_load(self._path, targets.values())
         cx._written = list(targets.values())
         cx._has_written = bool(targets)
         # A task or a traceback may keep the context, and must not keep the program's memory.
@@ -109,9 +111,9 @@ class Destination:
             return
         if has_succeeded:
             # Without parameters, `into` means the same arrays each time, even if it makes new memory for them.
-            self._damage.repair(self._path, cx._written, is_complete=not self._defaults)
+            self._poisoned.repair(self._path, cx._written, is_complete=not self._defaults)
         elif not self.may_be_partial:
-            self._damage.add(self._path, cx._written)
+            self._poisoned.add(self._path, cx._written)
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
         """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
@@ -139,7 +141,7 @@ class Destination:
 
 
 async def _at_once(steps: Steps[Any]) -> Any:
-    return _steps.run(steps)
+    return _sans_io.run(steps)
 
 
 def _example(argument: Any, names: set[str]) -> str:

@@ -9,8 +9,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias, TypeVar
 
 from .. import _native
-from .._arrays import _device
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _device, _ndarrays
 from .._arrays._layout import Malformed
 from .._codec._stream_items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
 from .._core import _metadata
@@ -19,10 +18,10 @@ from .._core._file import not_found
 from .._core._logging import log
 from .._gpu import _staging
 from .._payload._chunked import SUFFIX
-from ._chunked_calls import Offer, Pieces
+from ._chunked_calls import ChunkedTransfers, Offer
 from ._context import Context, ServedContext, current
 from ._destination import Destination
-from ._poisoning import Damage
+from ._poisoning import PoisonedMemory
 from ._requests import Requests
 from ._runners import Runner
 
@@ -48,16 +47,16 @@ class Handler:
     server_streaming: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
-    damage: Damage | None = None
+    poisoned: PoisonedMemory | None = None
     """Set for all methods of a service in which a failed call can leave arrays partly written."""
     offer: Offer = Offer.NEVER
-    pieces: Pieces | None = None
-    """Set for the twin of a method whose arrays travel in pieces."""
+    chunked: ChunkedTransfers | None = None
+    """Set for the twin of a method whose arrays travel as a chunked transfer."""
     _is_direct: bool = dataclasses.field(init=False)
     """Nothing is awaited before the response, so small calls are spared a second coroutine."""
 
     def __post_init__(self) -> None:
-        has_steps = self.interceptors or self.destination or self.pieces or self.decode or self.has_stream
+        has_steps = self.interceptors or self.destination or self.chunked or self.decode or self.has_stream
         object.__setattr__(self, "_is_direct", not (has_steps or self.is_async))
 
     @property
@@ -67,7 +66,7 @@ class Handler:
     def declaration(self) -> tuple[str, bool, bool]:
         """The method's name on the wire, and whether the client and the server stream there."""
         name = self.path.rpartition("/")[2]
-        if self.pieces:
+        if self.chunked:
             return name + SUFFIX, True, True
         return name, self.decode_item is not None, self.server_streaming
 
@@ -77,8 +76,8 @@ class Handler:
         current.set(cx)
         try:
             if self._is_direct:
-                if self.damage is not None:
-                    self.damage.check()
+                if self.poisoned is not None:
+                    self.poisoned.check()
                 response = self.function(request.message, cx)
                 try:
                     response = response if self.encode is None else self.encode(response, cx)
@@ -86,8 +85,8 @@ class Handler:
                     raise self._unsendable(error) from None
             else:
                 response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
-                if self.pieces is not None:
-                    await self.pieces.finish(response, cx, runner)
+                if self.chunked is not None:
+                    await self.chunked.finish(response, cx, runner)
 
             if cx._sender is None:
                 if _device.in_use:
@@ -121,7 +120,7 @@ class Handler:
 
             response = await self._handle(cx, runner)
             # An interceptor may hold a lock that protects these arrays.
-            if _device.in_use and self.pieces is None:
+            if _device.in_use and self.chunked is None:
                 await self._to_host(cx, runner)
             self._prepare(cx._copy_result)
             has_succeeded = True
@@ -134,8 +133,8 @@ class Handler:
         has_succeeded = False
         try:
             message: Any = cx._request.message
-            if self.pieces is not None and not message:
-                message = await self.pieces.receive(self.destination, cx, runner, self.is_async)
+            if self.chunked is not None and not message:
+                message = await self.chunked.receive(self.destination, cx, runner, self.is_async)
             elif self.destination is not None:
                 await self.destination.receive_whole(cx, runner)
             elif self.decode_item is not None and (messages := cx._request.take_messages()):
@@ -143,23 +142,23 @@ class Handler:
             elif self.decode is not None:
                 message = self.decode(message)
 
-            if self.damage is not None and self.destination is None:
-                self.damage.check()
+            if self.poisoned is not None and self.destination is None:
+                self.poisoned.check()
             result = self.function(message, cx)
             if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
                 result = await result
             has_succeeded = True
         finally:
-            # This happens before an interceptor releases its lock. A result that cannot leave damages nothing.
+            # This happens before an interceptor releases its lock. A result that cannot leave poisons nothing.
             if self.destination is not None:
                 self.destination.settle(cx, has_succeeded)
 
         if self.server_streaming:
             return await self._stream(result, cx, runner)
         response = result if self.encode is None else self._prepare(self.encode, result, cx)
-        if self.pieces is not None:
-            self._prepare(_arrays.to_arrays, cx._result or {})
-            await self.pieces.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
+        if self.chunked is not None:
+            self._prepare(_ndarrays.to_arrays, cx._result or {})
+            await self.chunked.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
         return response
 
     async def _stream(self, result: Any, cx: Context, runner: Runner) -> None:
@@ -174,8 +173,8 @@ class Handler:
         send = sender.send if self.is_async else sender.send_at_once
         try:
             async for item in iterator:
-                if self.damage is not None and self.destination is None:
-                    self.damage.check()
+                if self.poisoned is not None and self.destination is None:
+                    self.poisoned.check()
                 try:
                     message: Encoded
                     if isinstance(item, WITH_ATTACHMENTS):
@@ -208,7 +207,7 @@ class Handler:
     async def _item_to_host(self, parts: list[Any], cx: Context, runner: Runner) -> list[Any]:
         if self.is_async:
             # Other tasks run meanwhile, and may change the item.
-            parts = [it if type(it) is bytes else _arrays.snapshot(it) for it in parts]
+            parts = [it if type(it) is bytes else _ndarrays.snapshot(it) for it in parts]
         return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
 
     def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:

@@ -5,7 +5,7 @@ import itertools
 from collections.abc import Iterable
 from typing import TypeAlias
 
-from .._arrays import _ndarrays as _arrays
+from .._arrays import _ndarrays
 from .._arrays._dtypes import Array
 from .._core._errors import Unavailable
 
@@ -13,7 +13,7 @@ Span: TypeAlias = tuple[int, int]
 """The first address of an array, and the address after its last."""
 
 
-class Damage:
+class PoisonedMemory:
     """The memory of one service that calls have written before they failed. Any thread may use it."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class Damage:
             )
 
     def check_load(self, path: str, targets: Iterable[Array]) -> None:
-        """Refuses a method with `into` like any other, unless it may repair some of the damage."""
+        """Refuses a method with `into` like any other, unless it may repair some of the poisoned memory."""
         if self._spans and path not in self._spans.copy().values() and not self._within(targets):
             self.check()
 
@@ -43,7 +43,7 @@ class Damage:
                 self._spans.pop(span, None)
 
     def _within(self, targets: Iterable[Array]) -> list[Span]:
-        """The damaged spans that lie inside one of `targets`."""
+        """The poisoned spans that lie inside one of `targets`."""
         spans = sorted(_spans_of(targets))
         starts = [start for start, _ in spans]
         ends = [0, *itertools.accumulate((end for _, end in spans), max)]
@@ -53,7 +53,7 @@ class Damage:
 def _spans_of(arrays: Iterable[Array]) -> Iterable[Span]:
     for array in arrays:
         if array.size > 0:
-            first = _arrays.address(array)
+            first = _ndarrays.address(array)
             reaches = [(size - 1) * stride for size, stride in zip(array.shape, array.strides, strict=True)]
             start = first + sum(it for it in reaches if it < 0)
             yield start, start + sum(map(abs, reaches)) + array.itemsize

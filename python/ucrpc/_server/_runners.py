@@ -13,13 +13,13 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, TypeVar
 
 from .. import _native
-from .._core import _sans_io as _steps
+from .._core import _sans_io
 from .._core._errors import DeadlineExceeded, RpcError
 from .._core._reactor import finish
 from .._core._sans_io import Step, Steps, Timed
 from .._payload import _ownership
 from .._payload._ownership import Owner
-from ._async_bridge import Visit
+from ._async_bridge import AsyncBridge
 from ._context import check_alive
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ class Runner(abc.ABC):
 
     async def transfer(self, steps: Steps[T]) -> T:
         """Moves arrays from or to a device, or the client, which must not stall."""
-        return await _steps.run_async(steps, self._wait_for_client)
+        return await _sans_io.run_async(steps, self._wait_for_client)
 
     async def _wait_for_client(self, step: Step) -> Any:
         if isinstance(step, Timed):
@@ -76,7 +76,7 @@ class OnLoop(Runner):
         self.tasks = tasks
 
     async def wait(self, step: Step) -> Any:
-        return await _steps.wait_on_loop(step)
+        return await _sans_io.wait_on_loop(step)
 
     async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
         if claim.is_waiting:
@@ -134,7 +134,7 @@ class OnThread(Runner):
     def adapt(
         self, manager: AbstractAsyncContextManager[T], request: _native.Request
     ) -> AbstractAsyncContextManager[T]:
-        return Visit(manager, self._loop(), request, self._ends_soon)
+        return AsyncBridge(manager, self._loop(), request, self._ends_soon)
 
 
 @contextlib.asynccontextmanager

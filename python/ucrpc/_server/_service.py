@@ -18,7 +18,7 @@ from ._chunked_calls import Offer
 from ._context import Context
 from ._destination import Chooser, Destination, Into
 from ._handler import Handler
-from ._poisoning import Damage
+from ._poisoning import PoisonedMemory
 from ._requests import Requests
 
 P = ParamSpec("P")
@@ -48,7 +48,7 @@ class Method(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)
 
-    def _handler(self, into: Into | None, damage: Damage) -> Handler:
+    def _handler(self, into: Into | None, poisoned: PoisonedMemory) -> Handler:
         if isinstance(signature := self._signature, TypedSignature) and signature.upload is not None:
             if into is not None:
                 raise TypeError(f"{self._path} takes a stream, so it cannot have into")
@@ -61,7 +61,7 @@ class Method(Generic[P, R_co]):
                 server_streaming=signature.is_stream,
             )
 
-        destination = None if into is None else Destination(self._path, into, self._function, self._signature, damage)
+        destination = None if into is None else Destination(self._path, into, self._function, self._signature, poisoned)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
             return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
@@ -142,7 +142,7 @@ class Service(Servable):
         self._name = name
         self._is_typed = typed
         self._handlers: dict[str, Handler] = {}
-        self._damage = Damage()
+        self._poisoned = PoisonedMemory()
 
     @classmethod
     def of(
@@ -171,7 +171,7 @@ class Service(Servable):
         service = cls(name)
         for member in members:
             options = Into(into[member], exact_into, partial_into) if member in into else None
-            service._add(Method(f"{name}/{member}", getattr(target, member))._handler(options, service._damage))
+            service._add(Method(f"{name}/{member}", getattr(target, member))._handler(options, service._poisoned))
         return service
 
     @overload
@@ -252,7 +252,7 @@ class Service(Servable):
             return functools.partial(self.method, into=into, exact_into=exact_into, partial_into=partial_into)
 
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handler(None if into is None else Into(into, exact_into, partial_into), self._damage))
+        self._add(method._handler(None if into is None else Into(into, exact_into, partial_into), self._poisoned))
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
@@ -281,5 +281,5 @@ class Service(Servable):
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
         handlers = list(self._handlers.values())
         if any(it.destination and not it.destination.may_be_partial for it in handlers):
-            handlers = [dataclasses.replace(it, damage=self._damage) for it in handlers]
+            handlers = [dataclasses.replace(it, poisoned=self._poisoned) for it in handlers]
         return self._name, handlers
