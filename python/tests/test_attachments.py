@@ -71,7 +71,7 @@ def test_an_attachment_has_no_description(rust: ProbeClient) -> None:
     assert rust.echo(Note(), attachment=np.ones((2, 2), "float32")).views["attachment"].shape == (16,)
     cx = ucrpc.Context()
     cx.send(attachment=b"abc")
-    assert (cx._parts() or [None])[0] == []
+    assert (cx._call.parts() or [None])[0] == []
 
 
 def test_an_empty_attachment_fills_an_empty_array(rust: ProbeClient) -> None:

@@ -5,7 +5,6 @@ from ._arrays._ndarrays import ArrayLike
 from ._arrays._region import Region, freeze
 from ._client._async_channel import AsyncChannel
 from ._client._async_stream import AsyncStream
-from ._client._base_channel import detached
 from ._client._blocking_channel import Channel, Stream
 from ._client._interceptors import ClientCall
 from ._client._stats import ChannelStats
@@ -32,6 +31,7 @@ from ._core._errors import (
 from ._core._file import File
 from ._core._futures import future
 from ._native import Tls
+from ._payload._current_call import detached
 from ._payload._options import CallOptions, ChannelOptions, StreamOptions
 from ._payload._received import Reply
 from ._server._async_server import AsyncServer

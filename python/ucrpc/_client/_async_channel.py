@@ -13,11 +13,12 @@ from .._core._errors import RpcError
 from .._core._file import File
 from .._core._reactor import finish
 from .._core._tracebacks import releasing_arrays
+from .._payload._current_call import is_detached, parent
 from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Reply, unpack_response
 from .._server._service import Method
 from ._async_stream import AsyncStream, send_all
-from ._base_channel import Caller, Producer, is_detached, not_a_message, parent
+from ._base_channel import Caller, Producer, not_a_message
 from ._binding import Binding, Proxy
 from ._interceptors import Interception
 

@@ -1,13 +1,11 @@
 """What the blocking channel and that for asyncio have in common."""
 
-import contextlib
-import contextvars
 import dataclasses
 import math
 import os
 import time
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TypeVar, Unpack, cast
 
 from .. import _native
@@ -17,6 +15,7 @@ from .._core import _errno, _logging
 from .._core._errors import DeadlineExceeded
 from .._core._sans_io import Steps
 from .._gpu import _staging
+from .._payload._current_call import current_request, parent
 from .._payload._options import (
     CALL_OPTIONS,
     CallOptions,
@@ -28,7 +27,6 @@ from .._payload._options import (
 )
 from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response
-from .._server._context import current
 from ._hooks import Hooks
 from ._stats import ChannelStats
 
@@ -37,8 +35,6 @@ T = TypeVar("T")
 _channels: weakref.WeakSet["Caller"] = weakref.WeakSet()
 # What a forked child has inherited. It must not use these channels, and need not close them.
 _inherited: list[_native.Channel] = []
-
-_detached_from: contextvars.ContextVar[object] = contextvars.ContextVar("ucrpc.detached", default=None)
 
 
 class Caller:
@@ -109,7 +105,7 @@ class Caller:
 
     def _wait_for(self, claim: _native.Claim, options: Prepared, is_upload: bool = False) -> Steps[None]:
         """Waits within the deadline of a call, and shortens the timeout in its `options` by that time."""
-        waited = yield from wait_as_client(claim, current.get(), self._time_left(options, parent()), self._scope)
+        waited = yield from wait_as_client(claim, current_request(), self._time_left(options, parent()), self._scope)
         self._shorten(options, waited, is_upload)
 
     def _stage(
@@ -212,31 +208,10 @@ def not_a_message(message: object) -> TypeError:
 
 def claim_for(into: Mapping[str, Array], options: Prepared) -> _native.Claim:
     """The caller must release it."""
-    served = current.get()
-    claim = _native.Claim(list(into.values()), None if served is None else served._request.claim)
+    served = current_request()
+    claim = _native.Claim(list(into.values()), None if served is None else served.claim)
     options.claim = claim.id
     return claim
-
-
-def parent() -> _native.Request | None:
-    """The call whose handler is running. Nested calls inherit its deadline and its trace."""
-    served = current.get()
-    return None if served is None or is_detached() else served._request
-
-
-def is_detached() -> bool:
-    served = current.get()
-    return served is not None and served is _detached_from.get()
-
-
-@contextlib.contextmanager
-def detached() -> Iterator[None]:
-    """Calls and tasks that a handler starts in this block inherit neither its deadline nor its trace."""
-    token = _detached_from.set(current.get())
-    try:
-        yield
-    finally:
-        _detached_from.reset(token)
 
 
 def _after_fork() -> None:

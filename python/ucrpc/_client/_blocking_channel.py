@@ -17,10 +17,11 @@ from .._core._futures import Started
 from .._core._reactor import finish
 from .._core._threads import start_thread
 from .._core._tracebacks import releasing_arrays
+from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
 from .._server._service import Method
-from ._base_channel import Caller, Producer, claim_for, not_a_message, parent
+from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
 from ._interceptors import Interception
 

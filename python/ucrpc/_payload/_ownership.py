@@ -5,6 +5,7 @@ so a call without them may be a running handler's, which waits for it, or a seco
 a handler's call begins after that handler, is not on the main thread, and the handler does not return without it.
 """
 
+import contextlib
 import functools
 import math
 import threading
@@ -14,7 +15,6 @@ from .. import _native
 from .._core._errors import DeadlineExceeded
 from .._core._logging import log
 from .._core._sans_io import Steps, Timed
-from .._server._context import Context
 
 PATIENCE = 1.0
 """Seconds after which the owner of some memory is suspected of waiting for the call that waits for it."""
@@ -45,20 +45,19 @@ class Owner:
                 self._path,
             )
 
-    def begin_handler(self, cx: Context) -> None:
-        """The call has received all its arrays."""
-        if (claim := cx._claim) is not None:
-            _running[claim] = self, cx
-            cx._until_end().callback(_running.pop, claim)
+    def begin_handler(self, claim: _native.Claim, request: _native.Request, until_end: contextlib.ExitStack) -> None:
+        """Notes that a call has received all its arrays. Its handler counts as running until the stack closes."""
+        _running[claim] = self, request
+        until_end.callback(_running.pop, claim)
 
 
-_running: dict[_native.Claim, tuple[Owner, Context]] = {}
+_running: dict[_native.Claim, tuple[Owner, _native.Request]] = {}
 
 
 def wait_as_client(
-    claim: _native.Claim, served: Context | None, limit: float, scope: _native.CancelScope
+    claim: _native.Claim, served: _native.Request | None, limit: float, scope: _native.CancelScope
 ) -> Steps[float]:
-    """Waits for at most `limit` seconds, and returns how many have passed. `served` is the context of the caller."""
+    """Waits for at most `limit` seconds, and returns how many have passed. `served` is the caller's own call."""
     start = time.monotonic()
     candidates = _possible_parents(claim, served)
     for parent, (owner, _) in candidates.items():
@@ -66,7 +65,7 @@ def wait_as_client(
             claim.share(parent)
 
     # Both calls must still have time to succeed.
-    times_left = [limit, *(it for _, cx in candidates.values() if (it := cx.time_left) is not None)]
+    times_left = [limit, *(it for _, request in candidates.values() if (it := request.time_left) is not None)]
     patience = min(PATIENCE, min(times_left) / 2 if candidates else limit)
     if not (yield from _is_granted(claim, patience, scope)):
         for parent, (owner, _) in candidates.items():
@@ -83,8 +82,10 @@ def wait_as_client(
     return time.monotonic() - start
 
 
-def _possible_parents(claim: _native.Claim, served: Context | None) -> dict[_native.Claim, tuple[Owner, Context]]:
-    has_context = served is not None and not served._request.is_done
+def _possible_parents(
+    claim: _native.Claim, served: _native.Request | None
+) -> dict[_native.Claim, tuple[Owner, _native.Request]]:
+    has_context = served is not None and not served.is_done
     if has_context or threading.current_thread() is threading.main_thread():
         return {}
     return {other: it for other, it in _running.copy().items() if claim.overlaps(other)}

@@ -10,7 +10,7 @@ from .. import _native
 from .._core._errors import Cancelled
 from .._core._reactor import call_on
 from .._core._threads import new_lock, start_thread
-from ._context import check_alive
+from ._call import check_alive
 
 T = TypeVar("T")
 

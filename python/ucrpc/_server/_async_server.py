@@ -14,8 +14,8 @@ from typing import Self, Unpack
 
 from .. import _native
 from .._core._reactor import finish
+from .._payload._current_call import current
 from ._base_server import GRACE, LINGER, Endpoints, Plan, ServerOptions, check_grace
-from ._context import current
 from ._runners import OnLoop
 from ._service import Servable
 

@@ -17,6 +17,7 @@ from .._core._threads import Thread, new_lock, start_thread
 from .._native import Tls
 from .._payload._options import MAX_MESSAGE, check_names, check_types
 from ._async_bridge import SpareLoop
+from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers
 from ._context import Context
 from ._handler import Handler, Interceptor
@@ -105,7 +106,7 @@ def _endpoints(address: Endpoints) -> list[str | int]:
     return [it if isinstance(it, str) else it.fileno() for it in given]
 
 
-def _identity(result: object, cx: Context) -> bytes:
+def _identity(result: object, _: ServerCall) -> bytes:
     """An authenticator that returns `False`, `None` or an empty name must not admit the client."""
     if not isinstance(result, str) or not result:
         raise TypeError("an authenticator must return the client's name, or raise Unauthenticated")

@@ -16,9 +16,9 @@ from .. import _native
 from .._core._logging import log
 from .._core._reactor import call_on
 from .._core._threads import start_thread, wait_for
+from .._payload._current_call import current
 from ._async_server import AsyncServer
 from ._base_server import GRACE, LINGER, Endpoints, Plan, ServerOptions, check_grace
-from ._context import current
 from ._service import Servable
 
 _open_servers: set["Server"] = set()

@@ -17,7 +17,7 @@ from .._core._errors import Cancelled, ResourceExhausted, bad_request
 from .._core._sans_io import Steps
 from .._gpu import _staging
 from .._payload._chunked import Incoming, Outgoing
-from ._context import TRAILER_KEY, Context
+from ._call import TRAILER_KEY, ServerCall
 from ._destination import Destination
 from ._runners import Runner
 
@@ -56,73 +56,73 @@ class ChunkedTransfers:
         finally:
             self._left += size
 
-    async def receive(self, destination: Destination | None, cx: Context, runner: Runner, is_async: bool) -> bytes:
+    async def receive(self, destination: Destination | None, call: ServerCall, runner: Runner, is_async: bool) -> bytes:
         """Reads the client's stream, and returns the JSON of the request."""
-        stream = cx._request.take_messages()
+        stream = call.request.take_messages()
         assert stream is not None
         # Unread batches hold pinned memory, and a traceback may keep this frame.
-        cx._until_end().callback(stream.close)
+        call.until_end().callback(stream.close)
         try:
-            request = await runner.transfer(Incoming.begin(stream, cx._request.batches(), self._max_message, "server"))
-            cx._until_end().callback(request.discard_unread)
+            request = await runner.transfer(Incoming.begin(stream, call.request.batches(), self._max_message, "server"))
+            call.until_end().callback(request.discard_unread)
             # The number of workers bounds the memory of plain handlers.
             if is_async:
-                cx._until_end().enter_context(self._taking(request.size))
+                call.until_end().enter_context(self._taking(request.size))
             if destination is not None:
-                await destination.place(request, cx, runner, runner.transfer)
+                await destination.place(request, call, runner, runner.transfer)
             await runner.transfer(request.read())
             await runner.transfer(request.end())
         except Malformed as error:
             raise bad_request(str(error)) from None
 
-        cx._set_arrays(request.arrays)
+        call.set_arrays(request.arrays)
         if destination is not None:
-            destination.owner.begin_handler(cx)
+            destination.begin_handler(call)
         return request.message
 
     async def copy_or_send(
-        self, message: bytes, cx: Context, runner: Runner, is_async: bool, is_intercepted: bool
+        self, message: bytes, call: ServerCall, runner: Runner, is_async: bool, is_intercepted: bool
     ) -> None:
         """Ends the use of the handler's arrays. After a copy, interceptors can still add arrays to the response."""
-        result = cx._result or {}
+        result = call.result or {}
         size = _ndarrays.total_bytes(result)
         if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
             # The arrays of a region are never copied.
             is_detached = all(
                 _ndarrays.is_immutable(it) or not _ndarrays.needs_no_snapshot(it) for it in result.values()
             )
-            cx._copy_result()
+            call.copy_result()
             if is_detached:
                 # A copy on a device is only queued so far.
-                await _wait_for_writers(cx._on_devices(), cx, runner)
+                await _wait_for_writers(call.on_devices(), call, runner)
                 return
-        await self._send(message, cx, runner)
+        await self._send(message, call, runner)
 
-    async def finish(self, message: bytes, cx: Context, runner: Runner) -> None:
+    async def finish(self, message: bytes, call: ServerCall, runner: Runner) -> None:
         """Sends what is left after the interceptors: a result that was copied, and the metadata."""
-        if cx._claim is not None:
-            cx._claim.release()
-        if cx._sender is None:
-            await self._send(message, cx, runner)
+        if call.claim is not None:
+            call.claim.release()
+        if call.sender is None:
+            await self._send(message, call, runner)
 
         # The response that opens a stream leaves before the interceptors end, and in an upload even before the handler.
-        if cx._sender is not None and TRAILER_KEY in _metadata.decode(cx._request.metadata):
-            metadata, _ = cx._response or ({}, {})
-            await runner.transfer(_send_trailer(cx._sender, metadata))
+        if call.sender is not None and TRAILER_KEY in _metadata.decode(call.request.metadata):
+            metadata, _ = call.response or ({}, {})
+            await runner.transfer(_send_trailer(call.sender, metadata))
 
-    async def _send(self, message: bytes, cx: Context, runner: Runner) -> None:
-        response = Outgoing(message, cx._take_arrays(), self._max_message, "server")
-        await _wait_for_writers(response.arrays, cx, runner)
-        sender = cx._open()
+    async def _send(self, message: bytes, call: ServerCall, runner: Runner) -> None:
+        response = Outgoing(message, call.take_arrays(), self._max_message, "server")
+        await _wait_for_writers(response.arrays, call, runner)
+        sender = call.open()
         # Interceptors may still call `cx.send`.
-        cx._is_chunked = True
-        if not await runner.transfer(response.send(sender, cx._request.batches())):
+        call.is_chunked = True
+        if not await runner.transfer(response.send(sender, call.request.batches())):
             raise Cancelled("nobody reads the result any more")
 
 
-async def _wait_for_writers(arrays: Iterable[object], cx: Context, runner: Runner) -> None:
+async def _wait_for_writers(arrays: Iterable[object], call: ServerCall, runner: Runner) -> None:
     if tensors := _device.among(arrays):
-        await runner.transfer(_staging.wait_for_writers(tensors, cx._check_awaited))
+        await runner.transfer(_staging.wait_for_writers(tensors, call.check_awaited))
 
 
 def _send_trailer(sender: _native.Sender, metadata: _metadata.Metadata) -> Steps[None]:

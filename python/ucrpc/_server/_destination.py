@@ -17,7 +17,7 @@ from .._gpu import _staging
 from .._payload._chunked import Incoming
 from .._payload._ownership import Owner
 from .._payload._targets import by_path, to_targets
-from ._context import Context, check_alive
+from ._call import ServerCall, check_alive
 from ._poisoning import PoisonedMemory
 from ._runners import Runner
 
@@ -47,7 +47,7 @@ class Destination:
             if it.name not in known and it.default is it.empty:
                 raise TypeError(f"into takes {it.name!r}, which is no parameter of its method")
 
-        self.owner = Owner(path)
+        self._owner = Owner(path)
         self.may_be_partial = into.may_be_partial
         self._path = path
         self._poisoned = poisoned
@@ -56,28 +56,33 @@ class Destination:
         self._is_exact = into.is_exact
         self._defaults = {it.name: known[it.name].default for it in wanted if it.name in known}
 
-    async def receive_whole(self, cx: Context, runner: Runner) -> None:
+    async def receive_whole(self, call: ServerCall, runner: Runner) -> None:
         """Copies the arrays of a request that has arrived in one message to their places."""
         try:
-            request = Incoming.of_request(cx._request)
-            await self.place(request, cx, runner, _at_once)
+            request = Incoming.of_request(call.request)
+            await self.place(request, call, runner, _at_once)
             await (runner.transfer if request.has_devices() else _at_once)(request.read())
         except Malformed as error:
             raise bad_request(str(error)) from None
-        cx._set_arrays(request.arrays)
-        self.owner.begin_handler(cx)
+        call.set_arrays(request.arrays)
+        self.begin_handler(call)
+
+    def begin_handler(self, call: ServerCall) -> None:
+        """Notes that the call has received all its arrays."""
+        if call.claim is not None:
+            self._owner.begin_handler(call.claim, call.request, call.until_end())
 
     async def place(
-        self, request: Incoming, cx: Context, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
+        self, request: Incoming, call: ServerCall, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
     ) -> None:
         """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
         arguments, references = await run(self._read_arguments(request))
 
         # The call may have waited in an interceptor, and `into` may take an engine out of service.
-        check_alive(cx._request)
+        check_alive(call.request)
         chosen = self._choose(**{name: arguments.get(name, default) for name, default in self._defaults.items()})
         if inspect.isawaitable(chosen):
-            chosen = await runner.resolve(chosen, cx._request)
+            chosen = await runner.resolve(chosen, call.request)
         if not isinstance(chosen, Mapping):
             raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
 
@@ -91,29 +96,29 @@ class Destination:
             self._check_exactly(request, {name: it for name, it in references.items() if name in chosen})
 
         if targets:
-            cx._claim = _native.Claim(list(targets.values()), cx._request.claim)
-            cx._request.note_claim(cx._claim.id)
-            cx._until_end().callback(cx._claim.release)
-            await runner.acquire(cx._claim, cx._request, self.owner)
+            call.claim = _native.Claim(list(targets.values()), call.request.claim)
+            call.request.note_claim(call.claim.id)
+            call.until_end().callback(call.claim.release)
+            await runner.acquire(call.claim, call.request, self._owner)
             if request.has_devices():
-                await runner.transfer(_staging.wait_for_readers(targets.values(), cx._check_awaited))
-                check_alive(cx._request)
+                await runner.transfer(_staging.wait_for_readers(targets.values(), call.check_awaited))
+                check_alive(call.request)
 
         self._poisoned.check_load(self._path, targets.values())
-        cx._written = list(targets.values())
-        cx._has_written = bool(targets)
+        call.written = list(targets.values())
+        call.has_written = bool(targets)
         # A task or a traceback may keep the context, and must not keep the program's memory.
-        cx._until_end().callback(cx._written.clear)
+        call.until_end().callback(call.written.clear)
 
-    def settle(self, cx: Context, has_succeeded: bool) -> None:
+    def settle(self, call: ServerCall, has_succeeded: bool) -> None:
         """Notes the end of a call, which must still own its memory."""
-        if not cx._written:
+        if not call.written:
             return
         if has_succeeded:
             # Without parameters, `into` means the same arrays each time, even if it makes new memory for them.
-            self._poisoned.repair(self._path, cx._written, is_complete=not self._defaults)
+            self._poisoned.repair(self._path, call.written, is_complete=not self._defaults)
         elif not self.may_be_partial:
-            self._poisoned.add(self._path, cx._written)
+            self._poisoned.add(self._path, call.written)
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
         """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""

@@ -18,8 +18,9 @@ from .._core._file import not_found
 from .._core._logging import log
 from .._gpu import _staging
 from .._payload._chunked import SUFFIX
+from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers, Offer
-from ._context import Context, ServedContext, current
+from ._context import Context, enter
 from ._destination import Destination
 from ._poisoning import PoisonedMemory
 from ._requests import Requests
@@ -38,13 +39,15 @@ class Handler:
     """A method of a service, whatever the format of its messages."""
 
     path: str
-    function: Callable[[Any, Context], Any]
+    function: Callable[[Any, Any], Any]
+    """Takes the message, and the `Context` or, with `takes_call`, the `ServerCall`."""
     is_async: bool
     decode: Callable[[bytes], Any] | None = None
-    encode: Callable[[Any, Context], Any] | None = None
+    encode: Callable[[Any, ServerCall], Any] | None = None
     decode_item: Decoder[Any] | None = None
     """Set if the client streams."""
     server_streaming: bool = False
+    takes_call: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
     poisoned: PoisonedMemory | None = None
@@ -72,43 +75,45 @@ class Handler:
 
     async def serve(self, request: _native.Request, runner: Runner) -> None:
         """Answers a request. It needs a `contextvars.Context` that ends with the call."""
-        cx = ServedContext(request)
-        current.set(cx)
+        call = ServerCall(request)
+        cx = enter(call)
         try:
             if self._is_direct:
                 if self.poisoned is not None:
                     self.poisoned.check()
-                response = self.function(request.message, cx)
+                response = self.function(request.message, call if self.takes_call else cx)
                 try:
-                    response = response if self.encode is None else self.encode(response, cx)
+                    response = response if self.encode is None else self.encode(response, call)
                 except Exception as error:
                     raise self._unsendable(error) from None
             else:
-                response = await (self._intercept(cx, runner) if self.interceptors else self._handle(cx, runner))
+                response = await (
+                    self._intercept(call, cx, runner) if self.interceptors else self._handle(call, cx, runner)
+                )
                 if self.chunked is not None:
-                    await self.chunked.finish(response, cx, runner)
+                    await self.chunked.finish(response, call, runner)
 
-            if cx._sender is None:
+            if call.sender is None:
                 if _device.in_use:
-                    await self._to_host(cx, runner)
+                    await self._to_host(call, runner)
                 try:
-                    cx._reply(response, runner.host)
+                    call.reply(response, runner.host)
                 except Exception as error:
                     raise self._unsendable(error) from None
             else:
-                cx._sender.finish()
+                call.sender.finish()
         except BaseException as error:
-            (cx._sender or request).fail(self._failure(error))
+            (call.sender or request).fail(self._failure(error))
             if self.is_async and not isinstance(error, Exception):
                 raise
         finally:
             request.finish()
-            if cx._held is not None:
-                cx._held.close()
+            if call.held is not None:
+                call.held.close()
             if runner.tasks is not None:
                 runner.tasks.pop(request.id, None)
 
-    async def _intercept(self, cx: Context, runner: Runner) -> Any:
+    async def _intercept(self, call: ServerCall, cx: Context, runner: Runner) -> Any:
         has_succeeded = False
         async with contextlib.AsyncExitStack() as stack:
             for interceptor in self.interceptors:
@@ -116,60 +121,60 @@ class Handler:
                 if isinstance(manager, AbstractContextManager):
                     stack.enter_context(manager)
                 else:
-                    await stack.enter_async_context(runner.adapt(manager, cx._request))
+                    await stack.enter_async_context(runner.adapt(manager, call.request))
 
-            response = await self._handle(cx, runner)
+            response = await self._handle(call, cx, runner)
             # An interceptor may hold a lock that protects these arrays.
             if _device.in_use and self.chunked is None:
-                await self._to_host(cx, runner)
-            self._prepare(cx._copy_result)
+                await self._to_host(call, runner)
+            self._prepare(call.copy_result)
             has_succeeded = True
         if not has_succeeded:
             raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
         return response
 
-    async def _handle(self, cx: Context, runner: Runner) -> Any:
-        """What interceptors enclose. Returns the message of the response, which may have left through `cx._sender`."""
+    async def _handle(self, call: ServerCall, cx: Context, runner: Runner) -> Any:
+        """What interceptors enclose. Returns the message of the response, which may have left through `call.sender`."""
         has_succeeded = False
         try:
-            message: Any = cx._request.message
+            message: Any = call.request.message
             if self.chunked is not None and not message:
-                message = await self.chunked.receive(self.destination, cx, runner, self.is_async)
+                message = await self.chunked.receive(self.destination, call, runner, self.is_async)
             elif self.destination is not None:
-                await self.destination.receive_whole(cx, runner)
-            elif self.decode_item is not None and (messages := cx._request.take_messages()):
+                await self.destination.receive_whole(call, runner)
+            elif self.decode_item is not None and (messages := call.request.take_messages()):
                 message = Requests(messages, self.decode_item)
             elif self.decode is not None:
                 message = self.decode(message)
 
             if self.poisoned is not None and self.destination is None:
                 self.poisoned.check()
-            result = self.function(message, cx)
+            result = self.function(message, call if self.takes_call else cx)
             if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
                 result = await result
             has_succeeded = True
         finally:
             # This happens before an interceptor releases its lock. A result that cannot leave poisons nothing.
             if self.destination is not None:
-                self.destination.settle(cx, has_succeeded)
+                self.destination.settle(call, has_succeeded)
 
         if self.server_streaming:
-            return await self._stream(result, cx, runner)
-        response = result if self.encode is None else self._prepare(self.encode, result, cx)
+            return await self._stream(result, call, runner)
+        response = result if self.encode is None else self._prepare(self.encode, result, call)
         if self.chunked is not None:
-            self._prepare(_ndarrays.to_arrays, cx._result or {})
-            await self.chunked.copy_or_send(response, cx, runner, self.is_async, bool(self.interceptors))
+            self._prepare(_ndarrays.to_arrays, call.result or {})
+            await self.chunked.copy_or_send(response, call, runner, self.is_async, bool(self.interceptors))
         return response
 
-    async def _stream(self, result: Any, cx: Context, runner: Runner) -> None:
+    async def _stream(self, result: Any, call: ServerCall, runner: Runner) -> None:
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
         iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
         encode = self.encode
         assert encode is not None
 
-        await self._to_host(cx, runner)
-        sender = cx._open()
+        await self._to_host(call, runner)
+        sender = call.open()
         send = sender.send if self.is_async else sender.send_at_once
         try:
             async for item in iterator:
@@ -178,13 +183,13 @@ class Handler:
                 try:
                     message: Encoded
                     if isinstance(item, WITH_ATTACHMENTS):
-                        message = encode_item(lambda it: encode(it, cx), item)
+                        message = encode_item(lambda it: encode(it, call), item)
                     else:
-                        message = encode(item, cx)
+                        message = encode(item, call)
                 except Exception as error:
                     raise self._unsendable(error) from None
                 if _device.in_use and type(message) is list and _device.among(message):
-                    message = await self._item_to_host(message, cx, runner)
+                    message = await self._item_to_host(message, call, runner)
 
                 try:
                     sending = send(message)
@@ -200,15 +205,15 @@ class Handler:
             if inspect.isgenerator(items):
                 items.close()
 
-    async def _to_host(self, cx: Context, runner: Runner) -> None:
-        if cx._on_devices():
-            await runner.transfer(cx._to_host(self.is_async))
+    async def _to_host(self, call: ServerCall, runner: Runner) -> None:
+        if call.on_devices():
+            await runner.transfer(call.to_host(self.is_async))
 
-    async def _item_to_host(self, parts: list[Any], cx: Context, runner: Runner) -> list[Any]:
+    async def _item_to_host(self, parts: list[Any], call: ServerCall, runner: Runner) -> list[Any]:
         if self.is_async:
             # Other tasks run meanwhile, and may change the item.
             parts = [it if type(it) is bytes else _ndarrays.snapshot(it) for it in parts]
-        return await runner.transfer(_staging.to_host(parts, cx._check_awaited))
+        return await runner.transfer(_staging.to_host(parts, call.check_awaited))
 
     def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
         """Runs a step that prepares a result for the wire. The paths of small calls have this inline."""

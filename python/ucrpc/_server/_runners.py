@@ -20,7 +20,7 @@ from .._core._sans_io import Step, Steps, Timed
 from .._payload import _ownership
 from .._payload._ownership import Owner
 from ._async_bridge import AsyncBridge
-from ._context import check_alive
+from ._call import check_alive
 
 T = TypeVar("T")
 

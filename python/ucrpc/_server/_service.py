@@ -14,6 +14,7 @@ from .._codec._arguments import ARGUMENTS, Signature, TypedSignature
 from .._codec._decorators import is_async
 from .._codec._stream_items import Encoded, raw_message
 from .._core._errors import bad_request
+from ._call import ServerCall
 from ._chunked_calls import Offer
 from ._context import Context
 from ._destination import Chooser, Destination, Into
@@ -59,42 +60,45 @@ class Method(Generic[P, R_co]):
                 encode=self._encode_item if signature.is_stream else self._encode,
                 decode_item=signature.decode_request,
                 server_streaming=signature.is_stream,
+                takes_call=True,
             )
 
         destination = None if into is None else Destination(self._path, into, self._function, self._signature, poisoned)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
-            return Handler(*common, encode=self._encode_item, server_streaming=True, destination=destination)
+            return Handler(
+                *common, encode=self._encode_item, server_streaming=True, takes_call=True, destination=destination
+            )
 
         offer = Offer.ALWAYS if isinstance(self._signature, TypedSignature) else Offer.ABOVE_A_FRAME
-        return Handler(*common, encode=self._encode, destination=destination, offer=offer)
+        return Handler(*common, encode=self._encode, takes_call=True, destination=destination, offer=offer)
 
-    def _serve(self, message: bytes, cx: Context) -> Any:
+    def _serve(self, message: bytes, call: ServerCall) -> Any:
         try:
-            arguments = self._signature.arguments(message, cx._read_arrays())
+            arguments = self._signature.arguments(message, call.read_arrays())
         except Malformed as error:
             raise bad_request(str(error)) from None
-        cx._reads_packed = message.startswith(_json.READS_PACKED)
+        call.reads_packed = message.startswith(_json.READS_PACKED)
         function: Callable[..., Any] = self._function
         return function(**arguments)
 
-    def _serve_upload(self, requests: Requests[Any], cx: Context) -> Any:
+    def _serve_upload(self, requests: Requests[Any], call: ServerCall) -> Any:
         try:
-            arrays = cx._read_arrays()
+            arrays = call.read_arrays()
             message = arrays.pop(ARGUMENTS).tobytes() if ARGUMENTS in arrays else b"{}"
             arguments = self._signature.arguments(message, arrays)
         except Malformed as error:
             raise bad_request(str(error)) from None
-        cx._reads_packed = message.startswith(_json.READS_PACKED)
+        call.reads_packed = message.startswith(_json.READS_PACKED)
         function: Callable[..., Any] = self._function
         return function(**arguments, **{str(self._signature.upload): requests})
 
-    def _encode(self, result: Any, cx: Context) -> bytes:
-        message, cx._result = self._signature.encode_result(result, cx._reads_packed)
+    def _encode(self, result: Any, call: ServerCall) -> bytes:
+        message, call.result = self._signature.encode_result(result, call.reads_packed)
         return message
 
-    def _encode_item(self, item: Any, cx: Context) -> Encoded:
-        return self._signature.encode_item(item, cx._reads_packed)
+    def _encode_item(self, item: Any, call: ServerCall) -> Encoded:
+        return self._signature.encode_item(item, call.reads_packed)
 
 
 def public_methods(kind: type) -> list[str]:

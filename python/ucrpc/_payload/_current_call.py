@@ -1,0 +1,46 @@
+"""The call whose handler is running. The server sets it, and the calls that the handler makes inherit from it."""
+
+import contextlib
+import contextvars
+import os
+from collections.abc import Iterator
+from typing import Any
+
+from .. import _native
+
+current: contextvars.ContextVar[tuple[_native.Request, Any] | None] = contextvars.ContextVar(
+    "ucrpc.context", default=None
+)
+"""The request, and the `Context` that its handler sees."""
+
+_detached_from: contextvars.ContextVar[object] = contextvars.ContextVar("ucrpc.detached", default=None)
+
+# A child that a handler forks does not serve its call.
+os.register_at_fork(after_in_child=lambda: current.set(None))
+
+
+def current_request() -> _native.Request | None:
+    """The call whose handler is running, also inside `detached`."""
+    served = current.get()
+    return None if served is None else served[0]
+
+
+def parent() -> _native.Request | None:
+    """The call whose handler is running, unless it is detached. Nested calls inherit its deadline and its trace."""
+    served = current.get()
+    return None if served is None or served[0] is _detached_from.get() else served[0]
+
+
+def is_detached() -> bool:
+    served = current.get()
+    return served is not None and served[0] is _detached_from.get()
+
+
+@contextlib.contextmanager
+def detached() -> Iterator[None]:
+    """Calls and tasks that a handler starts in this block inherit neither its deadline nor its trace."""
+    token = _detached_from.set(current_request())
+    try:
+        yield
+    finally:
+        _detached_from.reset(token)
