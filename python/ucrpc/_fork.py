@@ -7,8 +7,9 @@ import numpy as np
 
 from . import _native
 from ._arrays import _layout
+from ._client._channel_options import ChannelSettings
 from ._codec import _json
-from ._payload._options import CALL_OPTIONS, ChannelSettings, Prepared
+from ._payload._options import CALL_OPTIONS, Prepared
 from ._server._base_server import ServerSettings
 
 

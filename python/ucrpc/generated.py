@@ -10,9 +10,11 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, sy
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
+from . import _lazy
 from ._client._async_channel import AsyncChannel
 from ._client._async_stream import AsyncStream
 from ._client._blocking_channel import Channel, Stream
+from ._client._channel_options import ChannelOptions
 from ._codec._decorators import is_async, signature_of
 from ._codec._stream_items import Attached, Encoded, encode_item, encode_items
 from ._core._errors import RpcError, Unimplemented, bad_request, bad_response
@@ -20,13 +22,16 @@ from ._core._file import File
 from ._core._futures import Started
 from ._core._tracebacks import releasing_arrays
 from ._native import Unread
-from ._payload._options import CallOptions, ChannelOptions, StreamOptions
+from ._payload._options import CallOptions, StreamOptions
 from ._payload._received import Reply
 from ._server._context import Context
 from ._server._handler import Handler
 from ._server._service import Servable
 
 __all__ = ["AsyncClient", "Base", "Client", "Item", "Rpc", "add_file", "enum", "message"]
+
+# A generated module may be the first use of the package, which must be prepared for forks before it opens a channel.
+_lazy.load()
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)

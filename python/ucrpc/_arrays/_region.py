@@ -1,18 +1,15 @@
-"""Memory from which arrays travel with fewer copies."""
+"""Registered memory, whose arrays RDMA reads and writes directly."""
 
 import math
 import operator
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 from numpy.typing import DTypeLike
 
 from .. import _native
-from .._core import _sans_io
-from .._gpu import _staging
-from . import _dlpack, _dtypes, _ndarrays
+from . import _dlpack, _dtypes
 from ._dtypes import Array
-from ._ndarrays import ArrayLike
 
 
 class Region:
@@ -38,24 +35,3 @@ class Region:
         name = dtype if isinstance(dtype, str) and dtype in _dtypes.EXTENDED else _dtypes.name_of(np.dtype(dtype))
         length = math.prod(sizes) * _dtypes.by_name(name).itemsize
         return _dlpack.over(self._native.alloc(max(length, 1)), 0, name, sizes)
-
-
-def freeze(arrays: Mapping[str, ArrayLike]) -> dict[str, Array]:
-    """Copies arrays into immutable shared memory, for data that is sent many times, such as the weights of a model.
-
-    Sending the result copies nothing, and processes on this host read it in place. A process that gets one of the
-    arrays can read all of them. Each result takes a file descriptor, so freeze many arrays at once.
-    For tensors on a GPU, this blocks until their current stream has done its work.
-    """
-    originals = _ndarrays.to_arrays(arrays)
-    pieces = []
-    end = 0
-    for array in _sans_io.run(_staging.to_host(list(originals.values()))):
-        offset = end + (-end % array.itemsize)
-        pieces.append((offset, _ndarrays.packed(array)))
-        end = offset + array.nbytes
-    buffer = _native.freeze(max(end, 1), pieces)
-    return {
-        name: _dlpack.over(buffer, offset, _dtypes.name_of(array.dtype), array.shape)
-        for name, (offset, array) in zip(originals, pieces, strict=True)
-    }

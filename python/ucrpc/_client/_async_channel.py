@@ -7,6 +7,7 @@ from typing import Any, ParamSpec, Self, TypeAlias, TypeVar, Unpack, cast, overl
 
 from .. import _native
 from .._arrays import _device
+from .._codec._method import Method
 from .._codec._stream_items import Attached, Decoder, Encoded, encode_items, raw_message
 from .._core import _sans_io
 from .._core._errors import RpcError
@@ -16,7 +17,6 @@ from .._core._tracebacks import releasing_arrays
 from .._payload._current_call import is_detached, parent
 from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Reply, unpack_response
-from .._server._service import Method
 from ._async_stream import AsyncStream, send_all
 from ._base_channel import Caller, Producer, not_a_message
 from ._binding import Binding, Proxy

@@ -19,14 +19,13 @@ from .._payload._current_call import current_request, parent
 from .._payload._options import (
     CALL_OPTIONS,
     CallOptions,
-    ChannelOptions,
-    ChannelSettings,
     Prepared,
     check_names,
     check_types,
 )
 from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response
+from ._channel_options import ChannelOptions, ChannelSettings
 from ._hooks import Hooks
 from ._stats import ChannelStats
 

@@ -13,6 +13,7 @@ from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._codec._arguments import ARGUMENTS, TypedSignature, UnknownSignature
 from .._codec._decorators import signature_of
+from .._codec._method import Method, public_methods
 from .._codec._stream_items import Encoded
 from .._core import _errno
 from .._core._errors import Unimplemented, bad_request, bad_response
@@ -23,7 +24,6 @@ from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, PAYLOAD_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from .._payload._received import Reply, Response, receive_response, unpack_response
 from .._payload._targets import by_path, to_targets
-from .._server._service import Method, public_methods
 from ._base_channel import Caller
 
 _UNKNOWN = UnknownSignature()

@@ -9,6 +9,7 @@ from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from .. import _native
 from .._arrays import _device, _layout, _ndarrays
+from .._codec._method import Method
 from .._codec._stream_items import Attached, Decoder, Encoded, encode_item, raw_message, with_attachment
 from .._core import _sans_io
 from .._core._errors import RpcError
@@ -20,7 +21,6 @@ from .._core._tracebacks import releasing_arrays
 from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
-from .._server._service import Method
 from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
 from ._interceptors import Interception

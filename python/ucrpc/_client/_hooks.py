@@ -7,7 +7,8 @@ from typing import Self, TypeVar
 from .. import _native
 from .._core import _metadata
 from .._core._sans_io import Steps
-from .._payload._options import CallOptions, ChannelOptions
+from .._payload._options import CallOptions
+from ._channel_options import ChannelOptions
 from ._interceptors import ClientCall, ClientInterceptor, Interception
 
 T = TypeVar("T")

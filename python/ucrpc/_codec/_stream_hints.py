@@ -6,22 +6,28 @@ import types
 import typing
 from collections import abc
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from .._core._file import File
-from .._server._requests import Requests
 from ._decorators import is_generator, signature_of
 from ._stream_items import Attached
 
-_STREAMS = (
+C = TypeVar("C", bound=type)
+
+_STREAMS: list[type] = [
     abc.Iterator,
     abc.Iterable,
     abc.Generator,
     abc.AsyncIterator,
     abc.AsyncIterable,
     abc.AsyncGenerator,
-    Requests,
-)
+]
+
+
+def declares_stream(kind: C) -> C:
+    """Decorates a class of this package that means a stream in an annotation."""
+    _STREAMS.append(kind)
+    return kind
 
 
 def is_stream(hint: Any) -> bool:

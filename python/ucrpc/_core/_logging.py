@@ -7,7 +7,7 @@ import functools
 import logging
 import os
 
-from .. import _lazy, _native
+from .. import _native
 from ._threads import new_lock, start_thread
 
 log = logging.getLogger("ucrpc")
@@ -19,8 +19,6 @@ _pipe: tuple[int, int] | None = None
 def forward() -> None:
     """Starts forwarding, and applies the logger's level. Each new channel and server calls this."""
     global _pipe
-    # An unpickled channel may be the first use of the package, which must be prepared for forks by now.
-    _lazy.load()
     with _lock:
         if _pipe is None:
             _pipe = os.pipe()

@@ -1,8 +1,8 @@
-"""The options of channels and calls, and their forms for the native module."""
+"""The options of calls, their form for the native module, and the checks that channels and servers also use."""
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any, Literal, TypeAlias, TypedDict
 
 import numpy as np
@@ -11,10 +11,8 @@ from .. import _native
 from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
-from .._client._interceptors import ClientInterceptor
 from .._core import _metadata
 from .._core._file import File
-from .._native import Tls
 from ._targets import to_buffer, to_targets
 
 # Rust's default of 64 MiB would not fit the embedding matrix of a small model.
@@ -29,82 +27,6 @@ _INSTEAD_OF_NO_LIMIT = {
     "max_concurrency": "write a number of calls, or max_concurrency=None for the default of 131,072",
     "attempts": "write a number, such as attempts=4, or wait for the server with wait_for_ready=True",
 }
-
-
-class ChannelOptions(TypedDict, total=False):
-    """The keyword arguments of channels and of generated clients. Times are in seconds.
-
-    `timeout`: Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5. `None`
-      is no limit.
-
-    `tls`: Connects with TLS, and never without.
-
-    `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
-      `trust_network`. A function is called before each call, on the caller's thread, so it should return a cached
-      token. When the token changes, later calls use new connections, while running ones end on the old ones.
-
-    `metadata`: Sent with every call. A call's own entries replace those with the same key.
-
-    `interceptors`: Functions that enclose each call, with the first one outermost. `ClientCall` describes them.
-
-    `trust_network`: Lets credentials travel without TLS to any address.
-
-    `require_rdma`: Keeps all calls off TCP. They wait for RDMA or shared memory, or fail with the reason. By default,
-      the variable `UCRPC_REQUIRE` decides.
-
-    `balance`: How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses.
-
-    `attempts`: Attempts in total, including the first. Default: 4.
-
-    `retry`: By default, only calls that cannot have run are repeated. "retryable" repeats them after every
-      `Unavailable`.
-
-    `hedge`: Sends a second request for a repeatable call if there is no answer after this time.
-
-    `wait_for_ready`: Calls wait until their deadline while the server cannot be reached. By default they fail at once.
-
-    `outage_timeout`: Calls wait for so many seconds while the server's host cannot be reached, within their own timeout
-      and at most 600. Allow twice the longest outage. By default, calls fail after 2.3 s, or about 3 s on `tcp://`, and
-      streams alone wait for 30 s. `docs/outages.md` has the rules.
-
-    `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass
-      2 GiB. A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails
-      with `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for
-      metadata. A value above 1 GiB raises the receive quota of this channel or server to 8 GiB, as `docs/limits.md`
-      defines it.
-    """
-
-    timeout: float | None
-    tls: Tls | None
-    credentials: bytes | Callable[[], bytes] | None
-    metadata: _metadata.Metadata | None
-    interceptors: Sequence[ClientInterceptor]
-    trust_network: bool
-    require_rdma: bool | None
-    balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
-    attempts: int
-    retry: Literal["not_started", "retryable"]
-    hedge: float | None
-    wait_for_ready: bool
-    outage_timeout: float | None
-    max_message: int
-
-
-@dataclasses.dataclass(frozen=True)
-class ChannelSettings:
-    addresses: list[str]
-    timeout: float | None = 5.0
-    tls: Tls | None = None
-    credentials: bytes | None = dataclasses.field(default=None, repr=False)
-    balance: str | None = None
-    attempts: int = 4
-    retry: str = "not_started"
-    hedge: float | None = None
-    wait_for_ready: bool = False
-    max_message: int = MAX_MESSAGE
-    outage_timeout: float | None = None
-    trust_network: bool = False
-    require_rdma: bool | None = None
 
 
 class StreamOptions(TypedDict, total=False):

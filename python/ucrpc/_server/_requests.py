@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any, TypeVar
 
 from .. import _native
+from .._codec._stream_hints import declares_stream
 from .._codec._stream_items import Decoder, with_attachment
 from .._core._file import File, for_writing
 from .._core._reactor import finish
@@ -15,6 +16,7 @@ from .._core._reactor import finish
 T_co = TypeVar("T_co", covariant=True)
 
 
+@declares_stream
 class Requests(Iterator[T_co], AsyncIterator[T_co]):
     """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.
 

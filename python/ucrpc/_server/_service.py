@@ -3,15 +3,15 @@
 import abc
 import dataclasses
 import functools
-import inspect
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
-from typing import Any, Generic, ParamSpec, Self, TypeAlias, TypeVar, overload
+from typing import Any, ParamSpec, Self, TypeAlias, TypeVar, overload
 
 from .. import _native
 from .._arrays._layout import Malformed
 from .._codec import _json, _stream_hints
-from .._codec._arguments import ARGUMENTS, Signature, TypedSignature
+from .._codec._arguments import ARGUMENTS, TypedSignature
 from .._codec._decorators import is_async
+from .._codec._method import Method, public_methods
 from .._codec._stream_items import Encoded, raw_message
 from .._core._errors import bad_request
 from ._call import ServerCall
@@ -23,7 +23,6 @@ from ._poisoning import PoisonedMemory
 from ._requests import Requests
 
 P = ParamSpec("P")
-R_co = TypeVar("R_co", covariant=True)
 R = TypeVar("R")
 _RawResult: TypeAlias = bytes | Iterable[Any] | AsyncIterable[Any]
 RawHandler = TypeVar("RawHandler", bound=Callable[[Any, Context], _RawResult | Awaitable[_RawResult]])
@@ -37,19 +36,15 @@ class Servable(abc.ABC):
         """The full name, and the methods."""
 
 
-class Method(Generic[P, R_co]):
-    """A function that `Service.method` has added. Calling it runs the function here, and `bind` makes it remote."""
+class _ServedMethod:
+    """The server's side of a `Method`: it decodes the arguments, calls the function, and encodes the result."""
 
-    def __init__(self, path: str, function: Callable[P, R_co], *, typed: bool = True):
-        functools.update_wrapper(self, function)
-        self._path = path
-        self._function = function
-        self._signature = TypedSignature(function) if typed else Signature(function)
+    def __init__(self, method: Method[..., Any]):
+        self._path = method._path
+        self._function = method._function
+        self._signature = method._signature
 
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        return self._function(*args, **kwargs)
-
-    def _handler(self, into: Into | None, poisoned: PoisonedMemory) -> Handler:
+    def handler(self, into: Into | None, poisoned: PoisonedMemory) -> Handler:
         if isinstance(signature := self._signature, TypedSignature) and signature.upload is not None:
             if into is not None:
                 raise TypeError(f"{self._path} takes a stream, so it cannot have into")
@@ -79,8 +74,7 @@ class Method(Generic[P, R_co]):
         except Malformed as error:
             raise bad_request(str(error)) from None
         call.reads_packed = message.startswith(_json.READS_PACKED)
-        function: Callable[..., Any] = self._function
-        return function(**arguments)
+        return self._function(**arguments)
 
     def _serve_upload(self, requests: Requests[Any], call: ServerCall) -> Any:
         try:
@@ -90,8 +84,7 @@ class Method(Generic[P, R_co]):
         except Malformed as error:
             raise bad_request(str(error)) from None
         call.reads_packed = message.startswith(_json.READS_PACKED)
-        function: Callable[..., Any] = self._function
-        return function(**arguments, **{str(self._signature.upload): requests})
+        return self._function(**arguments, **{str(self._signature.upload): requests})
 
     def _encode(self, result: Any, call: ServerCall) -> bytes:
         message, call.result = self._signature.encode_result(result, call.reads_packed)
@@ -99,19 +92,6 @@ class Method(Generic[P, R_co]):
 
     def _encode_item(self, item: Any, call: ServerCall) -> Encoded:
         return self._signature.encode_item(item, call.reads_packed)
-
-
-def public_methods(kind: type) -> list[str]:
-    """The names of the instance methods of a class. No property is evaluated."""
-    members = inspect.getmembers_static(kind, _is_instance_method)
-    names = [name for name, _ in members if not name.startswith("_")]
-    if not names:
-        raise TypeError(f"{kind.__name__} has no public methods")
-    return names
-
-
-def _is_instance_method(member: Any) -> bool:
-    return not isinstance(member, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(member))
 
 
 class Service(Servable):
@@ -175,7 +155,7 @@ class Service(Servable):
         service = cls(name)
         for member in members:
             options = Into(into[member], exact_into, partial_into) if member in into else None
-            service._add(Method(f"{name}/{member}", getattr(target, member))._handler(options, service._poisoned))
+            service._add_method(Method(f"{name}/{member}", getattr(target, member)), options)
         return service
 
     @overload
@@ -256,7 +236,7 @@ class Service(Servable):
             return functools.partial(self.method, into=into, exact_into=exact_into, partial_into=partial_into)
 
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handler(None if into is None else Into(into, exact_into, partial_into), self._poisoned))
+        self._add_method(method, None if into is None else Into(into, exact_into, partial_into))
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
@@ -276,6 +256,9 @@ class Service(Servable):
         )
         self._add(handler)
         return function
+
+    def _add_method(self, method: Method[..., Any], into: Into | None) -> None:
+        self._add(_ServedMethod(method).handler(into, self._poisoned))
 
     def _add(self, handler: Handler) -> None:
         if handler.path in self._handlers:

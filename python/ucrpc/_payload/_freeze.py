@@ -1,0 +1,31 @@
+"""Immutable shared memory, from which arrays travel without a copy."""
+
+from collections.abc import Mapping
+
+from .. import _native
+from .._arrays import _dlpack, _dtypes, _ndarrays
+from .._arrays._dtypes import Array
+from .._arrays._ndarrays import ArrayLike
+from .._core import _sans_io
+from .._gpu import _staging
+
+
+def freeze(arrays: Mapping[str, ArrayLike]) -> dict[str, Array]:
+    """Copies arrays into immutable shared memory, for data that is sent many times, such as the weights of a model.
+
+    Sending the result copies nothing, and processes on this host read it in place. A process that gets one of the
+    arrays can read all of them. Each result takes a file descriptor, so freeze many arrays at once.
+    For tensors on a GPU, this blocks until their current stream has done its work.
+    """
+    originals = _ndarrays.to_arrays(arrays)
+    pieces = []
+    end = 0
+    for array in _sans_io.run(_staging.to_host(list(originals.values()))):
+        offset = end + (-end % array.itemsize)
+        pieces.append((offset, _ndarrays.packed(array)))
+        end = offset + array.nbytes
+    buffer = _native.freeze(max(end, 1), pieces)
+    return {
+        name: _dlpack.over(buffer, offset, _dtypes.name_of(array.dtype), array.shape)
+        for name, (offset, array) in zip(originals, pieces, strict=True)
+    }
