@@ -206,9 +206,10 @@ class Service(Servable):
           The first wait of more than 1 s gets a warning in the log.
         - Calls with the handler's context variables share the memory. So does what they cause on a server of this
           process, if their channel has its port or path and they are not `detached`.
-        - A client's call without a context may come from the handler's thread pool. Unless it is on the main thread,
-          it waits for a running handler for 1 s or half of the time left, and then shares its memory, with a warning.
-          From then on, such calls do not wait for this method's handlers, but still for their transfers.
+        - A thread pool does not pass context variables on, so a call that a handler makes through one would wait for
+          that handler. Therefore, if a call has no handler's context and is not on the main thread, it waits for a
+          running handler only for 1 s, or for half of the time left if that is less. It then shares the handler's
+          memory, and logs a warning. Later calls of that kind wait only for this method's transfers, not its handlers.
         - `bytes` of less than 4 KiB inside an argument travel in the message, so `into` cannot name them.
         - If the parameters of `into` have arrays or `bytes`, pass them first, because arrays before them take a copy.
         - The arrays may have any number, size, order and strides. Tensors that are tied in `into` stay tied. If the
