@@ -20,10 +20,10 @@ class Restorer:
 
     def __init__(self, model: Any):
         self._model = model
-        self.shape = tree_of(model)
-        self._with_models = Search(self.shape, lambda it: is_model(it.kind)).above
+        self.tree = tree_of(model)
+        self._with_models = Search(self.tree, lambda it: is_model(it.kind)).above
         # Inside a union, it is not certain which model pydantic will choose.
-        self._with_defaults = Search(self.shape, _has_defaults, enters_unions=False)
+        self._with_defaults = Search(self.tree, _has_defaults, enters_unions=False)
 
         nodes = list(_nodes(model.__pydantic_core_schema__, set()))
         kinds = {it["type"] for it in nodes if isinstance(it.get("type"), str)}
@@ -63,7 +63,7 @@ class Restorer:
         if unset:
             self._drop_defaults([plain], unset)
         if self._needs_aliases:
-            given = self._as_input(self.shape, plain, converted)
+            given = self._as_input(self.tree, plain, converted)
         else:
             given = plain | converted if converted else plain
 
@@ -101,27 +101,27 @@ class Restorer:
 
     def _drop_defaults(self, models: list[Any], unset: Unset) -> None:
         """pydantic does not validate a default, so a validator could refuse or change one that it gets as input."""
-        for shape, values in self._with_defaults.columns_of(models):
-            for name, default in _scalar_defaults(shape.kind).items():
+        for node, values in self._with_defaults.columns_of(models):
+            for name, default in _scalar_defaults(node.kind).items():
                 for fields in values:
                     is_unset = name in unset.get(id(fields), ())
                     if is_unset and type(value := fields.get(name, ...)) is type(default) and value == default:
                         del fields[name]
 
-    def _as_input(self, shape: TypeNode, plain: Any, converted: dict[str, Any]) -> Any:
+    def _as_input(self, node: TypeNode, plain: Any, converted: dict[str, Any]) -> Any:
         """What the sender's constructors have got, with aliases in place of names."""
-        if not isinstance(plain, list | dict) or not (shape in self._with_models or is_model(shape.kind)):
+        if not isinstance(plain, list | dict) or not (node in self._with_models or is_model(node.kind)):
             return plain
 
-        members = {key: self._as_input(part, it, {}) for key, part, it in shape.members(plain)}
-        if shape.options:
+        members = {key: self._as_input(part, it, {}) for key, part, it in node.members(plain)}
+        if node.options:
             given = members[None]
             return given | converted if converted else given
         if isinstance(plain, list):
             return [members.get(index, it) for index, it in enumerate(plain)]
 
         given = plain | members | converted
-        return _with_aliases(shape.kind, given) if is_model(shape.kind) else given
+        return _with_aliases(node.kind, given) if is_model(node.kind) else given
 
 
 restorer_of = functools.cache(Restorer)
@@ -153,8 +153,8 @@ def _scalar_defaults(model: Any) -> dict[str, Any]:
     return {name: it.default for name, it in model.model_fields.items() if type(it.default) in _SCALARS}
 
 
-def _has_defaults(shape: TypeNode) -> bool:
-    return is_model(shape.kind) and not shape.options and bool(_scalar_defaults(shape.kind))
+def _has_defaults(node: TypeNode) -> bool:
+    return is_model(node.kind) and not node.options and bool(_scalar_defaults(node.kind))
 
 
 def _with_aliases(model: Any, given: dict[str, Any]) -> dict[str, Any]:

@@ -55,9 +55,9 @@ class RoundTrip:
         return next(changes(value, restored, arrays, copies), None)
 
 
-def _may_run_code(shape: TypeNode) -> bool:
+def _may_run_code(node: TypeNode) -> bool:
     """Type trees do not show what is inside a class of attrs, or what a type variable stands for."""
-    kind = shape.kind
+    kind = node.kind
     return has_post_init(kind) or is_model(kind) or hasattr(kind, "__attrs_attrs__") or isinstance(kind, typing.TypeVar)
 
 

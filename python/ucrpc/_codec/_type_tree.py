@@ -52,7 +52,7 @@ class TypeNode:
         return [*self.options, *self.fields.values(), *self.positions, *filter(None, [self.items])]
 
     def members(self, value: Any) -> Iterator[tuple[Any, "TypeNode", Any]]:
-        """The key, the shape and the value of each member, for an object of the program or for its form in JSON."""
+        """The key, the node and the value of each member, for an object of the program or for its form in JSON."""
         if self.options:
             inner = value.root if is_root_model(self.kind) and isinstance(value, self.kind) else value
             if inner is not None:
@@ -60,7 +60,7 @@ class TypeNode:
         elif self.fields and isinstance(value, dict):
             yield from ((name, self.fields[name], it) for name, it in value.items() if name in self.fields)
         elif self.fields and self._is_class_of(value):
-            yield from ((name, shape, getattr(value, name, None)) for name, shape in self.fields.items())
+            yield from ((name, node, getattr(value, name, None)) for name, node in self.fields.items())
         elif self.positions and isinstance(value, list | tuple):
             yield from zip(range(len(value)), self.positions, value, strict=False)
         elif self.items and self.keys and isinstance(value, abc.Mapping):
@@ -69,7 +69,7 @@ class TypeNode:
             yield from ((index, self.items, it) for index, it in enumerate(value))
 
     def columns(self, values: list[Any], parts: Set["TypeNode"]) -> Iterable[tuple["TypeNode", list[Any]]]:
-        """The members of all `values` that have one of the shapes `parts`, grouped by their shapes.
+        """The members of all `values` that have one of the nodes `parts`, grouped by their nodes.
 
         The items of a collection are mostly of one type, and then no Python code runs for each of them.
         """
@@ -78,9 +78,9 @@ class TypeNode:
         if len(self.options) == 1 and not is_root_model(self.kind):
             return [(self.options[0], [it for it in values if it is not None])]
         if fields and kinds == {dict}:
-            return [(shape, [it[name] for it in values if name in it]) for name, shape in fields]
+            return [(node, [it[name] for it in values if name in it]) for name, node in fields]
         if fields and kinds == {self.kind}:
-            return [(shape, [getattr(it, name, None) for it in values]) for name, shape in fields]
+            return [(node, [getattr(it, name, None) for it in values]) for name, node in fields]
         if self.items and self.keys and kinds == {dict}:
             return [(self.items, list(itertools.chain.from_iterable(map(dict.values, values))))]
         if self.items and not self.keys and kinds.issubset(COLLECTIONS):
@@ -88,9 +88,9 @@ class TypeNode:
 
         groups = collections.defaultdict(list)
         for value in values:
-            for _, shape, member in self.members(value):
-                if shape in parts:
-                    groups[shape].append(member)
+            for _, node, member in self.members(value):
+                if node in parts:
+                    groups[node].append(member)
         return groups.items()
 
     def _is_class_of(self, value: Any) -> bool:
@@ -116,7 +116,7 @@ class TypeNode:
 
 
 def tree_of(hint: Any, known: dict[int, TypeNode] | None = None) -> TypeNode:
-    """`known` has the shapes by the addresses of their annotations, which need not be hashable."""
+    """`known` has the nodes by the addresses of their annotations, which need not be hashable."""
     known = {} if known is None else known
     if id(hint) in known:
         return known[id(hint)]
@@ -125,35 +125,35 @@ def tree_of(hint: Any, known: dict[int, TypeNode] | None = None) -> TypeNode:
         # Each look at a generic class may make new objects of its annotations, so only the class ends a cycle.
         return tree_of(kind, known)
 
-    shape = known[id(hint)] = TypeNode(hint, Any if kind is object else kind)
+    node = known[id(hint)] = TypeNode(hint, Any if kind is object else kind)
     arguments = typing.get_args(hint)
 
     def of(*hints: Any) -> list[TypeNode]:
         return [tree_of(it, known) for it in hints]
 
     if kind in (typing.Union, types.UnionType):
-        shape.options = of(*(it for it in arguments if it is not types.NoneType))
+        node.options = of(*(it for it in arguments if it is not types.NoneType))
     elif arguments and kind in _WRAPPERS:
-        shape.options = of(arguments[0])
+        node.options = of(arguments[0])
     elif not isinstance(kind, type):
         # An alias, or a `NewType`.
         inner = getattr(kind, "__value__", getattr(kind, "__supertype__", None))
-        shape.options = [] if inner is None else of(inner)
+        node.options = [] if inner is None else of(inner)
     elif fields := _fields_of(kind):
         parts = of(*fields.values())
         if is_root_model(kind):
-            shape.options = parts
+            node.options = parts
         elif issubclass(kind, tuple):
-            shape.positions = parts
+            node.positions = parts
         else:
-            shape.fields = dict(zip(fields, parts, strict=True))
+            node.fields = dict(zip(fields, parts, strict=True))
     elif issubclass(kind, abc.Mapping):
-        shape.keys, shape.items = of(*(*arguments, Any, Any)[:2])
+        node.keys, node.items = of(*(*arguments, Any, Any)[:2])
     elif kind is tuple and arguments and arguments[-1] is not ...:
-        shape.positions = of(*arguments)
+        node.positions = of(*arguments)
     elif kind in COLLECTIONS or kind in _ABSTRACT_COLLECTIONS:
-        [shape.items] = of((*arguments, Any)[0])
-    return shape
+        [node.items] = of((*arguments, Any)[0])
+    return node
 
 
 def _fields_of(kind: Any) -> dict[str, Any]:
@@ -182,7 +182,7 @@ def _fields_of(kind: Any) -> dict[str, Any]:
 
 
 class Search:
-    """Finds the parts of values whose shapes are `wanted`. It visits nothing else, and is false if there are none."""
+    """Finds the parts of values whose nodes are `wanted`. It visits nothing else, and is false if there are none."""
 
     def __init__(
         self,
@@ -195,16 +195,16 @@ class Search:
         holders: dict[TypeNode, list[TypeNode]] = {root: []}
         pending = [root]
         while pending:
-            shape = pending.pop()
-            is_entered = (enters_models or not is_model(shape.kind)) and (enters_unions or len(shape.options) < 2)
-            for part in shape.parts() if is_entered else []:
+            node = pending.pop()
+            is_entered = (enters_models or not is_model(node.kind)) and (enters_unions or len(node.options) < 2)
+            for part in node.parts() if is_entered else []:
                 if part not in holders:
                     pending.append(part)
-                holders.setdefault(part, []).append(shape)
+                holders.setdefault(part, []).append(node)
 
         self._wanted = set(filter(wanted, holders))
         self.above: set[TypeNode] = set()
-        """The shapes that have a wanted one inside."""
+        """The nodes that have a wanted one inside."""
         pending = list(self._wanted)
         while pending:
             new = set(holders[pending.pop()]) - self.above
@@ -216,18 +216,18 @@ class Search:
         return bool(self._wanted)
 
     def columns(self, value: Any) -> Iterator[tuple[TypeNode, list[Any]]]:
-        """All wanted parts of the value, in lists that have one shape each."""
+        """All wanted parts of the value, in lists that have one node each."""
         return self.columns_of([value])
 
     def columns_of(self, roots: list[Any]) -> Iterator[tuple[TypeNode, list[Any]]]:
         """Like `columns`, for many values at once."""
         pending = [(self._root, roots)]
         while pending:
-            shape, values = pending.pop()
-            if shape in self._wanted:
-                yield shape, values
-            if shape in self.above:
-                pending += [it for it in shape.columns(values, self._visited) if it[1]]
+            node, values = pending.pop()
+            if node in self._wanted:
+                yield node, values
+            if node in self.above:
+                pending += [it for it in node.columns(values, self._visited) if it[1]]
 
     def find(self, value: Any) -> Iterator[tuple[TypeNode, Any]]:
-        return ((shape, it) for shape, values in self.columns(value) for it in values)
+        return ((node, it) for node, values in self.columns(value) for it in values)

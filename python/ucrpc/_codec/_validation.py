@@ -71,12 +71,12 @@ class Validation:
 
     def sending(self, value: Any, may_lose_keys: bool) -> None:
         """Raises `Malformed` if the value would arrive as another. `may_lose_keys` comes from `has_changed_keys`."""
-        for shape, values in self._lossy.columns(value) if self._lossy else ():
-            self._refuse(_lost_zone(values) if _has_times(shape) else _lost_fields(shape, values))
+        for node, values in self._lossy.columns(value) if self._lossy else ():
+            self._refuse(_lost_zone(values) if _has_times(node) else _lost_fields(node, values))
 
-        for shape, model in self._models.find(value) if self._models else ():
-            if isinstance(model, shape.kind):
-                self._refuse(_change_in(model, shape.kind))
+        for node, model in self._models.find(value) if self._models else ():
+            if isinstance(model, node.kind):
+                self._refuse(_change_in(model, node.kind))
 
         if self._text_keys and may_lose_keys:
             self._refuse(_lost_keys(self._dictionaries(value)))
@@ -95,8 +95,8 @@ class Validation:
 
     def _dictionaries(self, value: Any) -> Iterator[Mapping[Any, Any]]:
         """The dictionaries in a value whose keys arrive as strings."""
-        for shape, values in self._text_keys.columns(value) if self._text_keys else ():
-            yield from (it for it in (values if shape.keys else _everything_in(values)) if isinstance(it, Mapping))
+        for node, values in self._text_keys.columns(value) if self._text_keys else ():
+            yield from (it for it in (values if node.keys else _everything_in(values)) if isinstance(it, Mapping))
 
     def _refuse(self, change: str | None) -> None:
         if change:
@@ -104,41 +104,41 @@ class Validation:
 
     def received(self, plain: Any, value: Any, message: bytes) -> None:
         """Raises `Malformed` if `value`, which was made of `plain`, violates a constraint or lacks a part of it."""
-        for shape, member in self._constrained.find(value) if self._constrained else ():
+        for node, member in self._constrained.find(value) if self._constrained else ():
             try:
-                self._checks[shape](member)
+                self._checks[node](member)
             except ValueError as error:
                 raise Malformed(_reason(error)) from None
             except (TypeError, AttributeError):
                 # The check was made for another type, such as the text that a validator parses.
                 continue
 
-        for shape, values in self._closed.columns(plain) if self._closed else ():
-            if unknown := _unknown_field(shape, itertools.chain.from_iterable(it for it in values if type(it) is dict)):
+        for node, values in self._closed.columns(plain) if self._closed else ():
+            if unknown := _unknown_field(node, itertools.chain.from_iterable(it for it in values if type(it) is dict)):
                 raise Malformed(unknown)
 
         if value is plain:
             return
-        for shape, dictionary in self._parsed_keys.find(plain) if self._parsed_keys else ():
-            if shape.keys and type(dictionary) is dict:
-                _check_keys(dictionary, shape.keys.hint)
+        for node, dictionary in self._parsed_keys.find(plain) if self._parsed_keys else ():
+            if node.keys and type(dictionary) is dict:
+                _check_keys(dictionary, node.keys.hint)
         for _, values in self._floats.columns(value) if self._floats and _native.has_long_integer(message) else ():
             if huge := {it for it in values if isinstance(it, float) and not -_EXACT < it < _EXACT}:
                 _check_integers(plain, value, huge)
 
-    def _add_check(self, shape: TypeNode) -> bool:
+    def _add_check(self, node: TypeNode) -> bool:
         """msgspec makes these values, and knows nothing of pydantic's constraints."""
-        if dataclasses.is_dataclass(shape.kind) and hasattr(shape.kind, "__pydantic_validator__"):
-            self._checks[shape] = functools.partial(_check_dataclass, shape.kind)
-        elif shape.kind is typing.Annotated and (constraints := list(filter(_is_constraint, shape.hint.__metadata__))):
+        if dataclasses.is_dataclass(node.kind) and hasattr(node.kind, "__pydantic_validator__"):
+            self._checks[node] = functools.partial(_check_dataclass, node.kind)
+        elif node.kind is typing.Annotated and (constraints := list(filter(_is_constraint, node.hint.__metadata__))):
             # A method stays valid if pydantic is missing, or cannot check this type.
             with contextlib.suppress(ImportError, TypeError, RuntimeError, NameError):
-                hint = typing.Annotated[shape.hint.__origin__, *constraints]  # type: ignore[name-defined]
+                hint = typing.Annotated[node.hint.__origin__, *constraints]  # type: ignore[name-defined]
                 adapter = importlib.import_module("pydantic").TypeAdapter(
                     tuple[hint], config={"arbitrary_types_allowed": True}
                 )
-                self._checks[shape] = lambda value: adapter.validate_python((value,))
-        return shape in self._checks
+                self._checks[node] = lambda value: adapter.validate_python((value,))
+        return node in self._checks
 
 
 def has_changed_keys(message: bytes) -> bool:
@@ -244,8 +244,8 @@ def _lost_keys(dictionaries: Iterable[Mapping[Any, Any]]) -> str | None:
     return None
 
 
-def _has_times(shape: TypeNode) -> bool:
-    return (shape.keys or shape).kind in _TIMES
+def _has_times(node: TypeNode) -> bool:
+    return (node.keys or node).kind in _TIMES
 
 
 def _lost_zone(values: Iterable[Any]) -> str | None:
@@ -265,17 +265,17 @@ def _lost_inside(model: Any) -> str | None:
 
 @functools.lru_cache(maxsize=1024)
 def _records_in(kind: Any) -> Search:
-    return Search(restorer_of(kind).shape, _is_record)
+    return Search(restorer_of(kind).tree, _is_record)
 
 
-def _lost_fields(shape: TypeNode, values: list[Any]) -> str | None:
-    """What these values would lose when they arrive as the class of `shape`."""
-    others: set[Any] = set(map(type, values)) - {shape.kind}
+def _lost_fields(node: TypeNode, values: list[Any]) -> str | None:
+    """What these values would lose when they arrive as the class of `node`."""
+    others: set[Any] = set(map(type, values)) - {node.kind}
     for kind in others:
         # pydantic makes a subclass of a generic model for each of its arguments.
         origin = getattr(kind, "__pydantic_generic_metadata__", {}).get("origin")
-        if shape.kind in kind.__mro__ and origin is not shape.kind:
-            return f"a {kind.__name__} would become a {shape.kind.__name__}: annotate that subclass"
+        if node.kind in kind.__mro__ and origin is not node.kind:
+            return f"a {kind.__name__} would become a {node.kind.__name__}: annotate that subclass"
 
         names: Iterable[Any] = ()
         if issubclass(kind, Mapping):
@@ -284,17 +284,17 @@ def _lost_fields(shape: TypeNode, values: list[Any]) -> str | None:
             names = [it.name for it in dataclasses.fields(kind)]
         elif is_model(kind):
             names = kind.model_fields
-        if _drops_unknown(shape) and (unknown := _unknown_field(shape, names)):
+        if _drops_unknown(node) and (unknown := _unknown_field(node, names)):
             return unknown
 
-    if is_model(shape.kind) and _may_exclude(shape.kind):
-        return _lost_exclusions(it for it in values if isinstance(it, shape.kind))
+    if is_model(node.kind) and _may_exclude(node.kind):
+        return _lost_exclusions(it for it in values if isinstance(it, node.kind))
     return None
 
 
-def _unknown_field(shape: TypeNode, names: Iterable[Any]) -> str | None:
-    if unknown := set(names).difference(_known_keys(shape)):
-        return f"{shape.kind.__name__} has no field {min(map(str, unknown))!r:.80}: annotate a class that has it"
+def _unknown_field(node: TypeNode, names: Iterable[Any]) -> str | None:
+    if unknown := set(names).difference(_known_keys(node)):
+        return f"{node.kind.__name__} has no field {min(map(str, unknown))!r:.80}: annotate a class that has it"
     return None
 
 
@@ -344,23 +344,23 @@ def _lost_exclusions(models: Iterable[Any]) -> str | None:
     return None
 
 
-def _is_record(shape: TypeNode) -> bool:
+def _is_record(node: TypeNode) -> bool:
     """Returns true for a class that the receiver makes of its fields. `BaseModel` itself stands for any model."""
-    kind = shape.kind
+    kind = node.kind
     if is_model(kind):
-        return is_model(kind.__base__) or bool(shape.fields)
+        return is_model(kind.__base__) or bool(node.fields)
     return isinstance(kind, type) and (
-        bool(shape.fields)
+        bool(node.fields)
         or dataclasses.is_dataclass(kind)
         or issubclass(kind, msgspec.Struct)
         or hasattr(kind, "_fields")
     )
 
 
-def _drops_unknown(shape: TypeNode) -> bool:
+def _drops_unknown(node: TypeNode) -> bool:
     """A model can say what it does with unknown fields, or read them in code of its own."""
-    kind = shape.kind
-    if not _is_record(shape) or shape.options or shape.positions:
+    kind = node.kind
+    if not _is_record(node) or node.options or node.positions:
         return False
     if not is_model(kind):
         return True
@@ -370,14 +370,14 @@ def _drops_unknown(shape: TypeNode) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _known_keys(shape: TypeNode) -> Set[str | None]:
-    if is_model(shape.kind):
-        return restorer_of(shape.kind).keys
-    if issubclass(shape.kind, msgspec.Struct):
-        return {*shape.kind.__struct_encode_fields__, shape.kind.__struct_config__.tag_field}
-    if dataclasses.is_dataclass(shape.kind):
-        return {it.name for it in dataclasses.fields(shape.kind)}
-    return shape.fields.keys()
+def _known_keys(node: TypeNode) -> Set[str | None]:
+    if is_model(node.kind):
+        return restorer_of(node.kind).keys
+    if issubclass(node.kind, msgspec.Struct):
+        return {*node.kind.__struct_encode_fields__, node.kind.__struct_config__.tag_field}
+    if dataclasses.is_dataclass(node.kind):
+        return {it.name for it in dataclasses.fields(node.kind)}
+    return node.fields.keys()
 
 
 def _change_in(model: Any, kind: Any) -> str | None:
@@ -397,46 +397,46 @@ def _change_in(model: Any, kind: Any) -> str | None:
         # The receiver decides whether it is valid there, and gives the reason.
         return None
 
-    difference = _difference(restorer.shape, model, restored, kind.__name__)
+    difference = _difference(restorer.tree, model, restored, kind.__name__)
     if not restorer.has_hook:
         return difference
     return next(changes(model, restored, arrays, copies), None) or difference or lost_private(model, restored, restore)
 
 
-def _difference(shape: TypeNode, sent: Any, got: Any, path: str) -> str | None:
+def _difference(node: TypeNode, sent: Any, got: Any, path: str) -> str | None:
     """Never has the values, which may be secrets. Their types matter only where the annotation allows several."""
-    if shape.kind is Any or are_equal(sent, got):
+    if node.kind is Any or are_equal(sent, got):
         return None
 
-    ours = list(shape.members(sent))
-    theirs = list(shape.members(got))
+    ours = list(node.members(sent))
+    theirs = list(node.members(got))
     is_record = is_model(type(sent)) or dataclasses.is_dataclass(sent)
-    is_option = len(shape.options) > 1 and type(sent) in map(_class_of, shape.options)
+    is_option = len(node.options) > 1 and type(sent) in map(_class_of, node.options)
     if (is_option and type(got) is not type(sent)) or (is_record and not isinstance(sent, type(got))):
         return f"{path} has the type {type(sent).__name__}, and would get {type(got).__name__}: {_AMBIGUOUS}"
 
-    if is_model(shape.kind) and isinstance(sent, shape.kind):
+    if is_model(node.kind) and isinstance(sent, node.kind):
         for name, extra in (sent.model_extra or {}).items():
-            if name in shape.fields and not are_equal(extra, vars(sent).get(name)):
+            if name in node.fields and not are_equal(extra, vars(sent).get(name)):
                 return f"an extra field of that name would replace {path}.{name}: set the field by its alias"
 
     changed = f"a validator or a serializer changes {path}: validating a valid value again must keep it"
     if not (ours and theirs) or isinstance(sent, Set):
-        return None if (is_record and not shape.fields) or have_one_form(sent, got) else changed
-    if shape.fields:
+        return None if (is_record and not node.fields) or have_one_form(sent, got) else changed
+    if node.fields:
         by_name = {name: it for name, _, it in theirs}
         theirs = [(name, part, by_name.get(name)) for name, part, _ in ours]
     if len(ours) != len(theirs):
         return changed
 
     for (key, part, member), (other_key, _, other) in zip(ours, theirs, strict=True):
-        if shape.keys and (found := _difference(shape.keys, key, other_key, f"a key of {path}")):
+        if node.keys and (found := _difference(node.keys, key, other_key, f"a key of {path}")):
             return found
-        inner = path if key is None else f"{path}.{key}" if shape.fields else f"{path}[...]"
+        inner = path if key is None else f"{path}.{key}" if node.fields else f"{path}[...]"
         if found := _difference(part, member, other, inner):
             return found
     return None
 
 
-def _class_of(shape: TypeNode) -> Any:
-    return _class_of(shape.options[0]) if shape.kind is typing.Annotated else shape.kind
+def _class_of(node: TypeNode) -> Any:
+    return _class_of(node.options[0]) if node.kind is typing.Annotated else node.kind
