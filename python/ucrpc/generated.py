@@ -10,7 +10,6 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, sy
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
-from . import _lazy
 from ._client._async_channel import AsyncChannel
 from ._client._async_stream import AsyncStream
 from ._client._blocking_channel import Channel, Stream
@@ -29,9 +28,6 @@ from ._server._handler import Handler
 from ._server._service import Servable
 
 __all__ = ["AsyncClient", "Base", "Client", "Item", "Rpc", "add_file", "enum", "message"]
-
-# A generated module may be the first use of the package, which must be prepared for forks before it opens a channel.
-_lazy.load()
 
 Q = TypeVar("Q", bound=Message)
 R = TypeVar("R", bound=Message)
