@@ -1,6 +1,7 @@
 """`import ucrpc` leaves the slow imports to the first use of a name."""
 
 import pickle
+from pathlib import Path
 
 import pytest
 from support import run_script
@@ -52,3 +53,30 @@ def test_a_fork_waits_for_the_first_use_in_another_thread(module: str) -> None:
         assert os.waitpid(pid, 0)[1] == 0
     """
     assert "Exception" not in run_script(source, module).stderr
+
+
+def test_a_generated_module_prepares_the_package_for_forks() -> None:
+    run_script("import sys, probe_rpc; assert 'ucrpc._fork' in sys.modules")
+
+
+def test_the_pickles_of_version_0_2_load() -> None:
+    """Version 0.2.0 has pickled this dictionary. Loading it is the first use of the package."""
+    source = """
+        import pathlib, pickle, sys
+        old = pickle.loads(pathlib.Path(sys.argv[1]).read_bytes())
+        assert "ucrpc._fork" in sys.modules
+        import ucrpc
+        kinds = ["Channel", "AsyncChannel", "Reply", "File", "Attached", "ClientCall", "NotFound"]
+        assert all(type(old[it]) is getattr(ucrpc, it) for it in kinds)
+        assert old["Reply"].metadata == {"key": "value"} and old["Reply"].arrays["x"].tolist() == [1, 2]
+        assert old["bfloat16"].dtype.name == "bfloat16"
+        assert type(old["client"].channel) is ucrpc.Channel and old["client"].channel.stats.calls == 0
+
+        service = ucrpc.Service("test.Sequence")
+        @service.method
+        def count(value: int) -> int:
+            return value + int(ucrpc.context().metadata["add"])
+        with ucrpc.Server("mem://pickles", service):
+            assert old["Channel"].bind(count)(1) == old["proxy"].count(1) == 3
+    """
+    run_script(source, str(Path(__file__).with_name("version-0.2.pickle")))
