@@ -5,7 +5,8 @@ use ucrpc::{Call, Channel, ChecksumType, CompressType};
 
 use crate::errors::invalid;
 
-/// `Protection` in `_payload/_options.py`: the name of the compression, whether there is a checksum, and whether it covers the attachment.
+/// `Protection` in `_payload/_options.py`: the name of the compression, whether there is a checksum, and whether it
+/// covers the attachment.
 #[derive(FromPyObject)]
 pub(crate) struct Protection(Option<String>, bool, bool);
 

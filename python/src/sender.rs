@@ -86,7 +86,8 @@ impl Sender {
         }
     }
 
-    /// Takes an `Encoded` of `_codec/_stream_items.py`, and returns the future that sends it. It copies a message, but not an attachment.
+    /// Takes an `Encoded` of `_codec/_stream_items.py`, and returns the future that sends it. It copies a message, but
+    /// not an attachment.
     fn send_encoded(&self, encoded: &Bound<'_, PyAny>) -> PyResult<impl Future<Output = Result<bool, Status>> + use<>> {
         let (mut item, attached_file) = to_item(encoded)?;
         let is_only_bytes = encoded.is_instance_of::<PyBytes>();
@@ -117,7 +118,8 @@ impl Sender {
 
 #[pymethods]
 impl Sender {
-    /// Sends an `Encoded` of `_codec/_stream_items.py`. The operation waits for room, and gives false if nobody reads the stream any more.
+    /// Sends an `Encoded` of `_codec/_stream_items.py`. The operation waits for room, and gives false if nobody reads
+    /// the stream any more.
     /// Cancelling it makes the stream fail.
     fn send(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Op> {
         Ok(Op::new(self.send_encoded(encoded)?).light(true))

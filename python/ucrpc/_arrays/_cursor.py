@@ -1,4 +1,4 @@
-"""Cuts the bytes that arrays have on the wire at any place, whatever their layout and wherever they are."""
+"""Splits the bytes that arrays have on the wire into fragments, whatever their layout and wherever they are."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
