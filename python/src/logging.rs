@@ -15,7 +15,7 @@ static PIPE: AtomicI32 = AtomicI32::new(-1);
 static THRESHOLD: AtomicU8 = AtomicU8::new(u8::MAX);
 
 /// This module warns about handlers that hold their dispatcher. Those of Python never run there, and its remedies are for Rust.
-const SLOW_HANDLERS: &str = "ucrpc_rpc::server::stopwatch";
+const SLOW_HANDLERS: &str = "ucrpc_rpc::server::execution::stopwatch";
 
 fn python_level(metadata: &Metadata<'_>) -> u8 {
     match *metadata.level() {

@@ -1,7 +1,11 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
 pub mod frames;
-pub mod tunnel;
+
+/// What `ucrpc-tonic` needs.
+pub mod tunnel {
+    pub use crate::tunnel::*;
+}
 
 pub use crate::alarm::Alarm;
 pub use crate::call::decode::{decode_request_message, decode_response_message};
@@ -17,6 +21,7 @@ pub use crate::client::interceptor::{Interceptors, Seen};
 pub use crate::codec::checksum::crc32c_value;
 pub use crate::codec::compress::{CompressError, DecompressError};
 pub use crate::file::{FileJob, file_bytes_held, on_file_thread, run_file_jobs_with};
+pub use crate::mux::{BatchControl, PrpcFramer};
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::service::Registry;
 pub use crate::side::{force_flows, skip_side_pauses};
@@ -26,7 +31,6 @@ pub use crate::streaming::message_batch::MessageBatch;
 pub use crate::streaming::messages::LateMetadata;
 pub use crate::streaming::piped::Outgoing;
 use crate::streaming::{Outflow, RawRequests, ServedStream, Streaming};
-pub use crate::streams::{BatchControl, PrpcFramer};
 pub use crate::wire::pack::unpack;
 pub use crate::wire::plain::check_plain;
 pub use crate::wire::sequence::check_sequence;

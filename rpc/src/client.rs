@@ -19,6 +19,7 @@ mod mailbox;
 pub(crate) mod open_stream;
 mod outage;
 mod plain;
+mod pool;
 mod reader;
 mod receive_buffers;
 mod retry;
@@ -27,7 +28,10 @@ mod side;
 mod stats;
 pub(crate) mod stream_caller;
 pub(crate) mod streaming_call;
+mod subchannel;
+mod subchannels;
 mod table;
+mod wait_queue;
 
 pub use self::balance::{CombinedCall, Group, MergedCall, Parallel, Part, ServerHealth, ServerState};
 pub use self::builder::ChannelBuilder;

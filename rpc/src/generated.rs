@@ -5,7 +5,7 @@ pub mod checked;
 use std::future::{Ready, ready};
 
 pub use bytes::Bytes;
-pub use ucrpc_transport::__private::spare::boxed;
+pub use ucrpc_transport::__private::free_list::boxed;
 pub use {prost, prost_types};
 
 pub use crate::call::decode::decode_request_message;

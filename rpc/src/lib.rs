@@ -40,6 +40,7 @@ pub mod generated;
 mod layer;
 mod load;
 mod moves;
+mod mux;
 mod nested;
 mod place;
 pub mod server;
@@ -49,8 +50,8 @@ mod shard;
 mod side;
 mod status;
 pub mod streaming;
-mod streams;
 pub mod testing;
+mod tunnel;
 pub mod wire;
 
 pub use call::{CallContext, Deadline, Metadata, Response};

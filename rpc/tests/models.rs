@@ -2,17 +2,17 @@
 
 #![allow(dead_code, reason = "the models use only a part of each file")]
 
-#[path = "../src/server/limits/counter.rs"]
+#[path = "../src/server/admission/limits/counter.rs"]
 mod counter;
-#[path = "../src/server/workers/lanes.rs"]
+#[path = "../src/server/execution/workers/lanes.rs"]
 mod lanes;
-#[path = "../src/server/limits/permits.rs"]
+#[path = "../src/server/admission/limits/permits.rs"]
 mod permits;
-#[path = "../src/server/workers/queue.rs"]
+#[path = "../src/server/execution/workers/queue.rs"]
 mod queue;
-#[path = "../src/server/workers/sample.rs"]
+#[path = "../src/server/execution/workers/sample.rs"]
 mod sample;
-#[path = "../src/server/workers/saturation.rs"]
+#[path = "../src/server/execution/workers/saturation.rs"]
 mod saturation;
 
 use std::sync::atomic::Ordering::Relaxed;

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use ucrpc_proto::__private::{connection::Settings, header::Credit, silence::Timeouts};
+use ucrpc_proto::__private::{connection::Settings, header::Credit, validation_timeout::Timeouts};
 pub use ucrpc_proto::{Keepalive, Lanes};
 
 use crate::{ClusterKey, framing::Framer, memory::PoolConfig, plan::Planner, retry::Retry, tls::Tls};

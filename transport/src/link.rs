@@ -6,12 +6,12 @@ pub(crate) mod curve;
 pub(crate) mod io;
 mod pause;
 mod probes;
-mod proofs;
 pub(crate) mod receive;
 pub(crate) mod shm;
 pub(crate) mod stall;
 pub(crate) mod tcp;
 pub(crate) mod ucx;
+mod validation_slots;
 
 use std::ops::{Deref, DerefMut};
 

@@ -3,6 +3,7 @@
 pub(crate) mod command;
 pub(crate) mod connection;
 pub(crate) mod dispatcher;
+pub(crate) mod failed_addresses;
 pub(crate) mod farewell;
 pub(crate) mod inbox;
 pub(crate) mod info;
@@ -13,7 +14,6 @@ pub(crate) mod panics;
 pub(crate) mod peer;
 pub(crate) mod pieces;
 pub(crate) mod placed;
-pub(crate) mod poor;
 pub(crate) mod reads;
 pub(crate) mod ring_half;
 pub(crate) mod send;

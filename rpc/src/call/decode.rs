@@ -9,7 +9,7 @@ use prost::Message;
 use ucrpc_transport::__private::keep::Fields;
 
 use self::layout::RequestLayout;
-use super::pieces::Pieces;
+use super::fragments::Pieces;
 use super::{Decoded, Metadata};
 use crate::codec::{CompressType, verify_checksum};
 use crate::wire::{RpcMeta, Segments};

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::thread::LocalKey;
 
-use ucrpc_transport::__private::spare::Spares;
+use ucrpc_transport::__private::free_list::Spares;
 
 /// Has the default value until somebody writes to it. Only then does it take memory: that of an earlier box which this
 /// thread has dropped, if there is one.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::LocalKey;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::spare::Spares, RecvBuf};
+use ucrpc_transport::{__private::free_list::Spares, RecvBuf};
 
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};

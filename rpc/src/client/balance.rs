@@ -2,34 +2,30 @@
 //!
 //! [`crate::cluster`] has the public items.
 
-mod choice;
+pub(super) mod choice;
 mod discovery;
 mod dns;
-mod endpoint;
+pub(super) mod endpoint;
 mod endpoint_set;
-mod events;
+pub(super) mod events;
 mod file;
 mod group;
 mod hash;
-mod health;
+pub(super) mod health;
 mod limit;
 mod merge;
 mod names;
 mod parallel;
 mod pick;
 mod policy;
-mod pool;
 mod report;
 mod resolver;
 mod ring;
 mod routing;
 mod stale;
-mod subchannel;
-mod subchannels;
 #[cfg(test)]
 mod tests;
 mod tracked;
-mod wait_queue;
 
 pub(super) use self::choice::Outcome;
 pub(super) use self::discovery::DiscoveryTask;
@@ -45,6 +41,3 @@ pub use self::policy::Balance;
 pub(super) use self::policy::Policy;
 pub use self::resolver::{Feed, Resolver, feed, shared_watch, watch};
 pub use self::ring::Hash;
-pub(super) use self::subchannel::{GONE, Picked, Redial, Subchannel};
-pub(super) use self::subchannels::{Search, Subchannels};
-pub(super) use self::wait_queue::{Pick, Sending, Unsent, WaitQueue};

@@ -10,17 +10,19 @@ use ucrpc_transport::__private::{for_outages, outage};
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
 use super::attempts::Starts;
-use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
+use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
 use super::inner::{ChannelInner, Settings};
 use super::interceptor::ClientInterceptor;
 use super::retry::{Backoff, Budget, BudgetConfig, RetryOn, RetryPolicy};
+use super::subchannels::Subchannels;
+use super::wait_queue::WaitQueue;
 use crate::Deadline;
 use crate::Status;
 use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
 use crate::codec::MAX_MESSAGE_SIZE;
+use crate::mux::connection_config;
 use crate::place::{IntoAddress, Place};
-use crate::streams::connection_config;
 use crate::testing::PausedClock;
 use crate::wire::Limits;
 
@@ -240,7 +242,7 @@ impl ChannelBuilder {
         self
     }
 
-    pub(crate) fn tunnel(mut self, config: crate::streams::TunnelConfig) -> Self {
+    pub(crate) fn tunnel(mut self, config: crate::tunnel::config::TunnelConfig) -> Self {
         self.settings.tunnel = Some(Arc::new(config));
         self
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 #[cfg(feature = "tower")]
 use ucrpc_transport::__private::Mutex;
-use ucrpc_transport::__private::spare::Spares;
+use ucrpc_transport::__private::free_list::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::balance::LastConnection;
@@ -20,7 +20,7 @@ use super::mailbox::Mailbox;
 use crate::Status;
 use crate::call::{RawResponse, Response};
 use crate::moves::fill;
-use crate::streams::Owner;
+use crate::mux::Owner;
 
 thread_local! {
     /// The empty boxes of ended calls. A future is moved several times, and taking a box costs less than moving the state.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use super::balance::{Picked, Sending};
 use super::connection::Conn;
+use super::subchannel::Picked;
+use super::wait_queue::Sending;
 use crate::alarm::Alarm;
 
 /// Requests sent in one turn. Then the dispatcher writes them, and reads the answers to earlier ones.

@@ -12,20 +12,24 @@ use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 use ucrpc_transport::{__private::check_secrecy, Sender};
 
 use super::attempts::Starts;
-use super::balance::{EndpointSet, Picked, Redial, Subchannel, Subchannels, WaitQueue};
+use super::balance::EndpointSet;
 use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryOn, RetryPolicy};
 use super::stats::Counters;
+use super::subchannel::{Picked, Redial, Subchannel};
+use super::subchannels::Subchannels;
+use super::wait_queue::WaitQueue;
 use crate::Status;
 use crate::call::{CallOptions, Deadline, Inherited};
+use crate::mux::{Streams, transport_name};
 use crate::place::Place;
 use crate::shard::ShardedCounter;
 use crate::side::Blocks;
 use crate::streaming::StreamConfig;
-use crate::streams::{Streams, TunnelConfig, transport_name};
 use crate::testing::{PausedClock, PausedTimer};
+use crate::tunnel::config::TunnelConfig;
 use crate::wire::Limits;
 
 /// A process may have thousands of channels, so their counters have few shards.

@@ -7,7 +7,7 @@ use ucrpc_transport::__private;
 
 use crate::Status;
 use crate::call::Decoded;
-use crate::streams::Owner;
+use crate::mux::Owner;
 
 /// The answer to an attempt.
 // A tag of its own is quicker to read than one that hides in a field.

@@ -65,7 +65,7 @@ impl Future for OpenStream {
     }
 }
 
-/// Makes an ordinary call, whose handler may [`accept`](crate::__private::tunnel::accept) a stream. That has the channel's limits for
+/// Makes an ordinary call, whose handler may [`accept`](crate::tunnel::accept) a stream. That has the channel's limits for
 /// methods that are declared with `stream`, and no deadline.
 pub fn offer(channel: &Channel, call: RawCall) -> Offer {
     Offer { call: ChannelCall::start(channel.inner.clone(), call, None) }

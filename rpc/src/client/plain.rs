@@ -9,7 +9,7 @@ use ucrpc_transport::{Connection, Error, ErrorKind};
 
 use crate::alarm::until;
 use crate::call::{AttemptMeta, CallOptions, MethodName, encode_attempt};
-use crate::streams::{PROBE_ID, decode_head};
+use crate::mux::{PROBE_ID, decode_head};
 use crate::wire::{Limits, MessageBuf, Meta, Signal};
 use crate::{Code, Status};
 

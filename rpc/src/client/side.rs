@@ -5,10 +5,10 @@ use std::sync::Arc;
 use ucrpc_transport::__private::{as_side, connections};
 use ucrpc_transport::{Address, Connection, ConnectionConfig, ConnectionInfo, Dispatcher, Transport};
 
-use super::balance::Subchannel;
 use super::connection::Conn;
 use super::inner::ChannelInner;
 use super::receive_buffers::ReceiveBuffers;
+use super::subchannel::Subchannel;
 use crate::side::{Dial, Role, SideDispatchers, Sides};
 
 impl ChannelInner {

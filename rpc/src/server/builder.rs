@@ -13,23 +13,23 @@ use std::time::Duration;
 use bytes::Bytes;
 use ucrpc_transport::{ConnectionConfig, ErrorKind, ListenConfig, WaitPolicy, framing::Framer};
 
-use super::activity::History;
+use super::auth::identify::refused;
 use super::bind::Bind;
-use super::called::MethodTable;
+use super::execution::dispatchers::Spread;
+use super::execution::watchdog;
 use super::handle::Server;
-use super::identify::refused;
-use super::latency::Latencies;
+use super::method_id::MethodTable;
+use super::metrics::activity::History;
+use super::metrics::latency::Latencies;
 use super::protocol::Protocols;
 use super::prpc::OnDemand;
 use super::shared::ServerInner;
-use super::spread::Spread;
-use super::watchdog;
 use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
+use crate::mux::connection_config;
 use crate::place::Place;
 use crate::service::{MethodId, RegisterError, ServiceDescriptor};
 use crate::side::{SideDispatchers, Tokens};
-use crate::streams::connection_config;
 use crate::{Service, Status};
 
 /// The default grace period.

@@ -9,18 +9,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
-use super::called::Called;
+use super::admission::decompress;
+use super::admission::limits::Exceeded;
+use super::admission::unread::Unread;
 use super::dispatch::Method;
-use super::handlers::Site;
-use super::limits::Exceeded;
-use super::monitor::Monitor;
+use super::execution::handlers::Site;
+use super::execution::turns::Turn;
+use super::execution::workers::Stage;
+use super::method_id::Called;
+use super::metrics::monitor::Monitor;
+use super::metrics::stats::count;
 use super::shared::ServerInner;
 use super::slot::CallSlot;
-use super::stats::count;
-use super::turns::Turn;
-use super::unpack;
-use super::unread::Unread;
-use super::workers::Stage;
 use crate::alarm::until;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
@@ -134,15 +134,15 @@ impl Calls {
     ///
     /// If the message is corrupt, or exceeds a limit.
     pub async fn decompress(&self, how: CompressType, message: Bytes) -> Result<Bytes, Status> {
-        let (server, explain) = (&self.0.server, unpack::explain_to_others);
-        match unpack::at_once(how, &message, self.max_message()) {
+        let (server, explain) = (&self.0.server, decompress::explain_to_others);
+        match decompress::at_once(how, &message, self.max_message()) {
             Some(result) => result.map_err(|error| explain(&error)),
             None if server.handlers.workers().is_some() => {
-                Ok(unpack::on_workers(server.shared(), how, message, explain).await?.0)
+                Ok(decompress::on_workers(server.shared(), how, message, explain).await?.0)
             }
             None => {
-                let on = (self.dispatcher(), unpack::LaterCalls::Pass);
-                unpack::elsewhere(server.shared(), on, how, message, explain).await
+                let on = (self.dispatcher(), decompress::LaterCalls::Pass);
+                decompress::elsewhere(server.shared(), on, how, message, explain).await
             }
         }
     }
@@ -265,8 +265,8 @@ impl NewCall {
         if how != CompressType::None {
             let unpacked = match calls.has_workers() {
                 // A long message stays compressed until its call is queued.
-                true => unpack::at_once(how, &message, server.max_message)
-                    .map(|result| result.map_err(|error| unpack::explain_to_others(&error))),
+                true => decompress::at_once(how, &message, server.max_message)
+                    .map(|result| result.map_err(|error| decompress::explain_to_others(&error))),
                 false => {
                     Some(Box::pin(calls.within(deadline, calls.decompress(how, std::mem::take(&mut message)))).await)
                 }
@@ -274,13 +274,14 @@ impl NewCall {
             if let Some(unpacked) = unpacked {
                 message = unpacked.map_err(|status| calls.refuse(status))?;
                 how = CompressType::None;
-                is_paced = message.len() > unpack::AT_ONCE;
+                is_paced = message.len() > decompress::AT_ONCE;
             }
         }
         // Calls wait for their turn only after this, where they count as backlog.
         let now = Instant::now();
         let (call, full) = {
-            let weight = super::decoded::weigh((method.called, method.layout), server, &mut context, &message, how)?;
+            let weight =
+                super::admission::decoded::weigh((method.called, method.layout), server, &mut context, &message, how)?;
             let mut call = server.admit(&method, now, deadline, weight.unwrap_or(message.len()), |_| Duration::ZERO)?;
             if weight.is_none() {
                 call.postpone();
@@ -303,7 +304,7 @@ impl NewCall {
                     begun = server.latencies.as_ref().map(|_| Instant::now());
                 }
                 let mut advance = || slot.advance(Some(unread), &mut ended, cx);
-                if is_first && is_paced { unpack::serve(advance) } else { advance() }
+                if is_first && is_paced { decompress::serve(advance) } else { advance() }
             };
             _ = turn.poll(cx, step);
             ended.map_or_else(|| slot.poll_expired(server, dispatcher, cx).map(Err), Poll::Ready)

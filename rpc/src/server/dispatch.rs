@@ -17,22 +17,24 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::called::Called;
+use super::admission::decompress;
+use super::admission::limits::Taken;
+use super::admission::overload::{Booking, OVERLOADED};
+use super::admission::queued::{Prepared, Preparing, QueueFull, Waiting};
+use super::admission::unread::Unread;
 use super::ending::{self, CallResult, Ending};
-use super::handlers::Site;
+use super::execution::handlers::Site;
+use super::execution::panics;
+use super::execution::pooled::{Pooled, Progress};
+use super::execution::stopwatch::Stopwatch;
 use super::impatient::Impatient;
-use super::limits::Taken;
-use super::observe::Observed;
-use super::overload::{Booking, OVERLOADED};
-use super::pooled::{Pooled, Progress};
-use super::queued::{Prepared, Preparing, QueueFull, Waiting};
+use super::interceptors::Observed;
+use super::method_id::Called;
+use super::metrics::stats::count;
 use super::running::{Running, poll_into};
 use super::shared::ServerInner;
-use super::stats::count;
-use super::stopwatch::Stopwatch;
+use super::traced;
 use super::traced::Input;
-use super::unread::Unread;
-use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::codec::CompressType;
@@ -86,7 +88,7 @@ impl ServerInner {
 
     pub(super) fn find(&self, service: &str, method: &str) -> Result<Method, Status> {
         // A service may look up methods with its own code, which may panic.
-        let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
+        let (service, method) = panics::guard(self, || self.registry.resolve(service, method))??;
         let called = self.methods.called(service.descriptor(), method);
         let layout = service.request_layout(method);
         let service = if self.is_on_demand(called) { Arc::new(Impatient(service.clone())) } else { service.clone() };
@@ -237,7 +239,7 @@ impl Admitted<'_> {
             Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
             None => {
                 let (waiting, full) = Waiting::new(server.shared().clone(), message, context.held_len());
-                let preparing = waiting.prepare(method.called, method.layout, how, unpack::explanation(&context));
+                let preparing = waiting.prepare(method.called, method.layout, how, decompress::explanation(&context));
                 (Preparation::UnderWay(Box::pin(preparing)), full)
             }
         };
@@ -288,7 +290,7 @@ impl Admitted<'_> {
             poll_into(&mut handler, ended, cx);
         };
         let stopwatch = Stopwatch::start(server);
-        if let Err(status) = runtime::guard_handler(server, &method.called, true, || inherited.around(call)) {
+        if let Err(status) = panics::guard_handler(server, &method.called, true, || inherited.around(call)) {
             // A panic in the destructor leaves the reply as it is.
             ended.get_or_insert(Err(status));
         }
@@ -300,7 +302,7 @@ impl Admitted<'_> {
             booking.polled(time, true);
         }
         if let Some(handler) = handler {
-            runtime::discard(server, handler);
+            panics::discard(server, handler);
         }
         // Free the place before the caller learns of the end, so that its next call finds it.
         self.free();
@@ -392,8 +394,7 @@ impl Admitted<'_> {
             handler = Some(Box::pin(async move { call().await }));
         } else {
             let stopwatch = Stopwatch::start(server);
-            let called_service =
-                runtime::guard_handler(server, &called, true, || handler = Some(inherited.enter(call)));
+            let called_service = panics::guard_handler(server, &called, true, || handler = Some(inherited.enter(call)));
             stopwatch.stop(server, called, in_place);
             if let Err(status) = called_service {
                 self.free();

@@ -4,11 +4,11 @@ use std::error::Error;
 use std::iter::successors;
 use std::time::{Duration, Instant};
 
-use super::called::Called;
-use super::handlers::Site;
-use super::observe::Observed;
+use super::execution::handlers::Site;
+use super::execution::stopwatch::Stopwatch;
+use super::interceptors::Observed;
+use super::method_id::Called;
 use super::shared::ServerInner;
-use super::stopwatch::Stopwatch;
 use crate::call::{Deadline, Reply, compress_early};
 use crate::codec::CompressType;
 use crate::{Code, Status};
@@ -66,10 +66,10 @@ impl Ending {
     fn counted_code(&self, status: &Status, latency: Duration) -> Code {
         let is_given_up = status.code() == Code::ECANCELED
             || ([Code::ECLOSE, Code::ECONNRESET].contains(&status.code()) && self.called.is_stream());
-        if is_given_up && self.deadline.is_expired(Instant::now() + super::latency::timeout_slack(latency)) {
+        if is_given_up && self.deadline.is_expired(Instant::now() + super::metrics::latency::timeout_slack(latency)) {
             return Code::ERPCTIMEDOUT;
         }
-        super::latency::counted_code(status)
+        super::metrics::latency::counted_code(status)
     }
 }
 

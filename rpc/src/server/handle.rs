@@ -12,13 +12,13 @@ use ucrpc_transport::{
     Address, ConnectionInfo, Dispatcher, Error, ErrorKind, Listener,
 };
 
-use super::monitor::Monitor;
+use super::execution::watchdog;
+use super::execution::workers::Workers;
+use super::metrics::monitor::Monitor;
+use super::metrics::stats::ServerStats;
 use super::protocol::{self, Protocols};
 use super::prpc;
 use super::shared::ServerInner;
-use super::stats::ServerStats;
-use super::watchdog;
-use super::workers::Workers;
 use crate::alarm::until;
 use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::place::Place;
@@ -87,7 +87,7 @@ impl Server {
         server
     }
 
-    /// See [`crate::__private::tunnel::adopt`].
+    /// See [`crate::tunnel::adopt`].
     pub(crate) fn adopt(&self, socket: TcpStream) -> Result<(), Error> {
         let index = self.adopting.ok_or_else(|| Error::new(ErrorKind::Invalid, "the server adopts no sockets"))?;
         match &*self.listeners[index].lock() {
@@ -248,7 +248,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.inner.life.advance(ServerPhase::Stopped);
         self.listeners.iter().for_each(|listener| close(listener));
-        super::exit::hold_runtime(&self.inner);
+        super::execution::exit::hold_runtime(&self.inner);
     }
 }
 

@@ -8,7 +8,7 @@ use std::task::Poll;
 use ucrpc_transport::{Connection, framing::Framer};
 
 use super::age::Age;
-use super::monitor::Monitor;
+use super::metrics::monitor::Monitor;
 use crate::call::shutdown::{Life, ServerPhase, Ticket};
 
 /// Protocols by the names of their framers.

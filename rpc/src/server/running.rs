@@ -3,17 +3,17 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use ucrpc_transport::__private::spare::recycle;
+use ucrpc_transport::__private::free_list::recycle;
 
-use super::called::Called;
+use super::admission::limits::Taken;
+use super::admission::overload::{Booking, OVERLOADED};
 use super::ending::CallResult;
-use super::handlers::Site;
-use super::limits::Taken;
-use super::overload::{Booking, OVERLOADED};
-use super::runtime;
+use super::execution::handlers::Site;
+use super::execution::panics;
+use super::execution::stopwatch::Stopwatch;
+use super::method_id::Called;
+use super::metrics::stats::count;
 use super::shared::ServerInner;
-use super::stats::count;
-use super::stopwatch::Stopwatch;
 use crate::call::Inherited;
 use crate::moves::fill;
 use crate::service::ReplyFuture;
@@ -58,7 +58,7 @@ impl Running {
         // On the application's own pool, handlers may block for as long as they like.
         let is_watched = *site != Site::Pool || server.handlers.workers().is_some();
         let stopwatch = Stopwatch::start(server);
-        if let Err(status) = runtime::guard_handler(server, called, is_watched, poll) {
+        if let Err(status) = panics::guard_handler(server, called, is_watched, poll) {
             // A panic in the destructor leaves the reply as it is.
             ended.get_or_insert(Err(status));
         }
@@ -102,7 +102,7 @@ impl Running {
     #[inline(always)]
     fn free(&mut self) {
         if let Some(handler) = self.handler.take() {
-            runtime::discard(&self.server, handler);
+            panics::discard(&self.server, handler);
         }
         if let Some(taken) = self.taken.take() {
             self.server.admission.leave(&taken);

@@ -10,17 +10,17 @@ use rustc_hash::FxHashSet;
 use tokio::sync::Semaphore;
 use ucrpc_transport::Tls;
 
-use super::activity::History;
+use super::admission::limits::Admission;
+use super::admission::overload::OVERLOADED;
 use super::age::{MaxAge, Rechecks};
-use super::called::MethodTable;
-use super::handlers::Handlers;
-use super::latency::Latencies;
-use super::limits::Admission;
-use super::notices::Notices;
-use super::overload::OVERLOADED;
-use super::spread::Spread;
-use super::stats::{Counters, ServerStats, count};
-use super::workers::Workers;
+use super::execution::dispatchers::Spread;
+use super::execution::handlers::Handlers;
+use super::execution::notices::Notices;
+use super::execution::workers::Workers;
+use super::method_id::MethodTable;
+use super::metrics::activity::History;
+use super::metrics::latency::Latencies;
+use super::metrics::stats::{Counters, ServerStats, count};
 use crate::Status;
 use crate::call::shutdown::Life;
 use crate::call::{Identity, Peer};
@@ -30,7 +30,7 @@ use crate::service::{MethodId, Registry};
 use crate::shard::ShardedCounter;
 use crate::side::Tokens;
 use crate::streaming::StreamConfig;
-use crate::streams::TunnelConfig;
+use crate::tunnel::config::TunnelConfig;
 use crate::wire::Limits;
 
 pub(super) type Verdict = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
@@ -80,7 +80,7 @@ pub(crate) struct ServerInner {
     pub(crate) counters: Counters,
     pub(super) started: ShardedCounter,
     /// `None` unless they are measured.
-    pub(super) latencies: Option<Latencies>,
+    pub(crate) latencies: Option<Latencies>,
     pub(super) ready: AtomicBool,
     pub(super) slow_handlers: Notices,
     pub(super) failed_handlers: Notices,
@@ -97,7 +97,7 @@ impl ServerInner {
     #[cold]
     pub(super) fn refusal(&self, status: Status) -> Status {
         if let Some(latencies) = &self.latencies {
-            latencies.refused.record(super::latency::counted_code(&status));
+            latencies.refused.record(super::metrics::latency::counted_code(&status));
         }
         status
     }
@@ -116,7 +116,7 @@ impl ServerInner {
         Status::deadline_exceeded("the deadline passed before the handler ended")
     }
 
-    /// Counts a handler that is dropped because it [cannot end in time](super::overload::Booking::is_too_late).
+    /// Counts a handler that is dropped because it [cannot end in time](super::admission::overload::Booking::is_too_late).
     #[cold]
     pub(super) fn too_late(&self) -> Status {
         count(&self.counters.expired);

@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use ucrpc_transport::Dispatcher;
 
+use super::admission::unread::{Pause, Unread};
 use super::dispatch::Call;
 use super::ending::{self, CallResult, given_up, shut_down};
-use super::pooled::{Leaves, Pooled, Progress};
+use super::execution::pooled::{Leaves, Pooled, Progress};
+use super::metrics::stats::count;
 use super::shared::ServerInner;
-use super::stats::count;
-use super::unread::{Pause, Unread};
 use crate::Status;
 use crate::alarm::Alarm;
 use crate::call::Deadline;

@@ -9,7 +9,7 @@ use super::byte_stream::StreamWriter;
 use super::messages::Streaming;
 use super::source::Beside;
 use crate::Status;
-use crate::streams::UnsentBytes;
+use crate::mux::UnsentBytes;
 use crate::wire::pack::MAX_PACKED;
 use crate::wire::{MessageBuf, Segments};
 

@@ -11,7 +11,7 @@ use ucrpc_transport::__private::Waiting;
 
 use super::end_watcher::{EndWatcher, result_of};
 use super::time_slice::TimeSlice;
-use crate::streams::{Next, Owner, StreamCore, StreamEnd, Taken};
+use crate::mux::{Next, Owner, StreamCore, StreamEnd, Taken};
 use crate::wire::pack::{Contents, take_first};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Status, nested};
@@ -166,7 +166,7 @@ impl StreamWriter {
         std::future::poll_fn(|cx| self.poll_write(false, cx)).await
     }
 
-    /// See [`crate::__private::tunnel::send_message`].
+    /// See [`crate::tunnel::send_message`].
     pub(crate) async fn send_message(&mut self, mut message: MessageBuf) -> Result<(), Status> {
         // After a pause this yields, so the paced streams of a thread produce their messages first, and then send them together.
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ucrpc_transport::__private::Mutex;
 
 use crate::Status;
-use crate::streams::{StreamCore, StreamEnd};
+use crate::mux::{StreamCore, StreamEnd};
 
 type Report = Box<dyn FnOnce(Result<(), &Status>) + Send>;
 

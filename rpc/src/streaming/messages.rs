@@ -14,7 +14,7 @@ use super::sender::{SenderState, StreamSender};
 use super::source::{Beside, Next, Source, SourceFn};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
-use crate::streams::{BatchControl, StreamCore};
+use crate::mux::{BatchControl, StreamCore};
 use crate::wire::Segments;
 use crate::{CallContext, Code, Status, load};
 

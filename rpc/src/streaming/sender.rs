@@ -10,7 +10,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::time_slice::TimeSlice;
-use crate::streams::{Produced, StreamCore};
+use crate::mux::{Produced, StreamCore};
 use crate::wire::MessageBuf;
 use crate::{Code, Status};
 

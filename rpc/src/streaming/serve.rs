@@ -21,7 +21,7 @@ use crate::Status;
 use crate::call::decode::{Hold, StreamLimit, decode_streamed_request};
 use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, ResponseParts};
-use crate::streams::{BatchControl, Opening};
+use crate::mux::{BatchControl, Opening};
 use crate::wire::{MessageBuf, Segments};
 
 /// The stream of a call whose method is declared with `stream`, for a [`Service`](crate::Service) that is written by hand.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use futures_core::Stream;
 
 use crate::Status;
-use crate::streams::StreamCore;
+use crate::mux::StreamCore;
 use crate::wire::Segments;
 
 pub(super) type Next<T> = Poll<Option<Result<T, Status>>>;

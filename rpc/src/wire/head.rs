@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ucrpc_transport::__private::gather::{FEW, Gather, LARGE, Memory};
 use ucrpc_transport::{
-    __private::{small, spare::Spares},
+    __private::{free_list::Spares, small},
     Frame,
 };
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use ucrpc_transport::{__private::outage::Terms, Frame};
 
+use super::control::CONNECTION;
 use super::header::Header;
-use super::tunnel::CONNECTION;
 use super::{Limits, StreamFrameKind, StreamFrameMeta, first_field};
 
 const STREAMS_WAIT: StreamFrameKind = StreamFrameKind::Other(120);

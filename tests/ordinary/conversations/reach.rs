@@ -39,7 +39,7 @@ const BATCHES: &str = "write shared by tasks of a server";
 /// The accelerators that no counter shows, by the module that logs their work. The first change of a window is a growth, because it
 /// begins at its smallest.
 const LOGS: [(&str, &str); 4] = [
-    ("ucrpc_rpc::streams::window", STREAM_WINDOW),
+    ("ucrpc_rpc::mux::window", STREAM_WINDOW),
     ("ucrpc_transport::link::tcp::window", CREDIT),
     ("ucrpc_rpc::client::answers", ROUNDS),
     ("ucrpc_transport::driver::lend::hosted", BATCHES),

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, fmt, io, net::SocketAddr, time::Duration};
 
-use crate::retry::Shortfall;
+use crate::channel::retry::Shortfall;
 
 /// Why an operation or a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -12,7 +12,7 @@ use crate::{
     link::core::ConnCore,
     open::{Opening, Role},
     proto::negotiate::Policy,
-    shared::{connection::DriverHalf, placed::Placed, poor},
+    shared::{connection::DriverHalf, failed_addresses, placed::Placed},
 };
 
 /// The UCX policy for an address that is dialled.
@@ -36,7 +36,7 @@ impl Core {
         }
         let deadline = self.io.after(half.config.connect_timeout);
         let (policy, mut addresses) = (policy(&address), VecDeque::from(resolved));
-        poor::last(&mut addresses);
+        failed_addresses::last(&mut addresses);
         let opening = Opening::new(Role::Dial, address, policy, deadline, addresses);
         let key = self.adopt(half, opening);
         self.opening_step(key, Opening::dial);

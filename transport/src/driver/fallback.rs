@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crate::{
     FallbackReason,
     lock::Mutex,
+    log_rate_limit::is_news,
     memory::per_process::PerProcess,
-    news::is_news,
     shared::{
         info::{ConnectionInfo, Transport},
         without_ucx::FORKED,

@@ -18,7 +18,7 @@ use super::{
     region::Region,
     waiters::{Arrival, Cut, Waiters, Want},
 };
-use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion, proto::free::FreeRanges};
+use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion, proto::free_ranges::FreeRanges};
 
 /// Memory that is registered with the RDMA devices once, however many transfers use it.
 ///

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::PAGE;
-use crate::proto::free::FreeRanges;
+use crate::proto::free_ranges::FreeRanges;
 
 /// What a request asks for.
 #[derive(Debug, Clone)]

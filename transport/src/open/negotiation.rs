@@ -14,9 +14,9 @@ mod invite;
 mod links;
 mod messages;
 mod offer;
-mod prove;
 mod proxy;
 mod rails;
+mod validate_path;
 
 use std::{sync::Arc, time::Instant};
 
@@ -36,7 +36,7 @@ use crate::{
         auth::Transcript,
         hello::{ClientHello, Response, UcxInfo, Want},
         negotiate::{self, Local, Policy},
-        silence::Silence,
+        validation_timeout::Silence,
     },
     shared::{
         dispatcher,

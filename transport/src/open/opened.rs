@@ -8,7 +8,7 @@ use super::terms::Terms;
 use crate::{
     event::poller::Key,
     link::Link,
-    news::is_news,
+    log_rate_limit::is_news,
     retry::Route,
     shared::{
         dispatcher,

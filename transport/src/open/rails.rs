@@ -21,8 +21,8 @@ mod client;
 mod event;
 mod job;
 mod prepare;
-mod prover;
 mod server;
+mod validator;
 
 use std::time::Instant;
 

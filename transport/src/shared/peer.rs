@@ -1,4 +1,4 @@
-//! What a connection's protocol and its dispatcher tell each other about a silent peer. `proto/outage.rs` has the rules.
+//! What a connection's protocol and its dispatcher tell each other about a silent peer. `proto/channel/outage.rs` has the rules.
 
 use std::{
     sync::{
@@ -15,7 +15,7 @@ use crate::{
     tcp::Stream,
 };
 
-/// The copy of a peer's state (`proto/peer.rs`) that the dispatcher publishes, and what the protocol asks of the dispatcher in return.
+/// The copy of a peer's state (`proto/connection/peer.rs`) that the dispatcher publishes, and what the protocol asks of the dispatcher in return.
 #[derive(Default)]
 pub struct SharedPeer {
     state: Mutex<State>,

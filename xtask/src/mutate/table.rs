@@ -43,14 +43,14 @@ const SIDE_PROTOCOL: &str = "cargo test -p ucrpc-proto --lib -- flows::sides::te
 pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "forgotten-peak",
-        file: "transport/proto/src/pinning/limit.rs",
+        file: "transport/proto/src/memory/pinning/limit.rs",
         from: " + (peak - lent)",
         to: "",
         test: "cargo test -p ucrpc-proto --lib -- pinning::tests::a_server_that_keeps_nothing",
     },
     Mutation {
         name: "uncounted-keepalive",
-        file: "transport/proto/src/flows/sides.rs",
+        file: "transport/proto/src/channel/flows/sides.rs",
         from: "pub fn on_keepalive_sent(&mut self) {",
         to: "pub fn on_keepalive_sent(&mut self) {
                  if self.is_open() {
@@ -60,63 +60,63 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "unnoticed-loss",
-        file: "transport/proto/src/flows/sides.rs",
+        file: "transport/proto/src/channel/flows/sides.rs",
         from: "Inbound::Joining | Inbound::Broken if !self.has_got(expected) => return Err(Lost),",
         to: "Inbound::Joining | Inbound::Broken if !self.has_got(expected) => self.confirm(unsent),",
         test: SIDE_PROTOCOL,
     },
     Mutation {
         name: "move-to-a-stalled-socket",
-        file: "transport/proto/src/flows/sides.rs",
+        file: "transport/proto/src/channel/flows/sides.rs",
         from: "let has_arrived = matches!(route, Route::Side(_));",
         to: "let has_arrived = true;",
         test: "cargo test -p ucrpc-proto --lib -- a_stream_that_was_moving",
     },
     Mutation {
         name: "growth-from-the-quota",
-        file: "transport/proto/src/window/reserve.rs",
+        file: "transport/proto/src/connection/window/reserve.rs",
         from: "2 * self.lent.load(Relaxed)",
         to: "0",
         test: "cargo test --workspace --test ordinary -- tcp/growth_fails_no_stream",
     },
     Mutation {
         name: "unbounded-backlog",
-        file: "transport/proto/src/transfers/pacing.rs",
+        file: "transport/proto/src/rdma/transfers/pacing.rs",
         from: "(has_stopped && progress.unread.bodies <= MAX_SENDS)",
         to: "has_stopped",
         test: verbs!("card", "blocks/a_small_call_passes_the_blocks_that_have_waited"),
     },
     Mutation {
         name: "starved-blocks",
-        file: "transport/proto/src/transfers/pacing.rs",
+        file: "transport/proto/src/rdma/transfers/pacing.rs",
         from: "self.congestion.start(now);",
         to: "",
         test: verbs!("card", "blocks/thousands_of_gets"),
     },
     Mutation {
         name: "left-bytes",
-        file: "transport/proto/src/outage/rules.rs",
+        file: "transport/proto/src/channel/outage/rules.rs",
         from: "_ if has_messages => Verdict::Wait,",
         to: "",
         test: SEQUENCES,
     },
     Mutation {
         name: "moved-from-bytes",
-        file: "transport/proto/src/gate.rs",
+        file: "transport/proto/src/channel/gate.rs",
         from: "self.change.is_some() && !is_needed",
         to: "self.change.is_some() && (is_needed || self.is_open())",
         test: SEQUENCES,
     },
     Mutation {
         name: "passed-silent-bytes",
-        file: "transport/proto/src/outage/rules.rs",
+        file: "transport/proto/src/channel/outage/rules.rs",
         from: "has_messages && cause == Cause::Path",
         to: "has_messages && cause == Cause::Unknown",
         test: SEQUENCES,
     },
     Mutation {
         name: "ignored-fence",
-        file: "transport/proto/src/gate.rs",
+        file: "transport/proto/src/channel/gate.rs",
         from: "Phase::Spare | Phase::Answered)",
         to: "Phase::Spare | Phase::Fenced | Phase::Answered)",
         test: GUARANTEES,
@@ -216,7 +216,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "early-proof",
-        file: "transport/src/ucx/endpoint/proof.rs",
+        file: "transport/src/ucx/endpoint/path_validation.rs",
         from: "may_mix_lanes && slot.settling.get() > 0",
         to: "may_mix_lanes && slot.settling.get() > 100",
         test: "cargo xtask card cargo test --workspace --lib -- --ignored arrivals_over_rc_and",
@@ -255,7 +255,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "truncated-upload",
-        file: "rpc/src/streams/state.rs",
+        file: "rpc/src/mux/state.rs",
         from: "self.recv = RecvState::Lost(status);",
         to: "if matches!(self.recv, RecvState::Open) {
                  self.recv = RecvState::Lost(status);
@@ -305,7 +305,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     },
     Mutation {
         name: "needless-side",
-        file: "transport/proto/src/flows/sides.rs",
+        file: "transport/proto/src/channel/flows/sides.rs",
         from: "self.is_required |= !offer.can_wait;",
         to: "self.is_required = true;",
         test: verbs!("card", "blocks/a_side_connection_opens_only"),

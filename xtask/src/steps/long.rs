@@ -315,7 +315,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the queues and the rings of shared memory under AddressSanitizer",
         // The sanitizer's allocator cannot work without new mappings.
         lines: &[
-            "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- queue:: spare:: shm:: \
+            "sh xtask/scripts/asan.sh cargo test -p ucrpc-proto -p ucrpc-transport --lib -- queue:: free_list:: shm:: \
                   --skip=without_descriptors_or_mappings",
         ],
         ..STEP
@@ -324,7 +324,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "san-threads",
         about: "the queues under ThreadSanitizer",
         needs: &[RUST_SOURCES],
-        lines: &["sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: spare::"],
+        lines: &["sh xtask/scripts/tsan.sh cargo test -p ucrpc-proto --lib -- queue:: free_list::"],
         ..STEP
     },
     Step {
@@ -358,7 +358,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the queues under Miri, with eight schedules",
         needs: &[MIRI],
         lines: &["MIRIFLAGS='-Zmiri-strict-provenance -Zmiri-disable-isolation -Zmiri-many-seeds=0..8' \
-                  cargo +nightly miri test -p ucrpc-proto --lib -- queue:: spare::"],
+                  cargo +nightly miri test -p ucrpc-proto --lib -- queue:: free_list::"],
         ..STEP
     },
 ];

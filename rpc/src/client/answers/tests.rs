@@ -7,7 +7,7 @@ use ucrpc_transport::{DispatcherConfig, LocalDispatcher};
 
 use crate::call::{MethodName, encode_error};
 use crate::client::call::{Call, CallFuture};
-use crate::streams::decode_head;
+use crate::mux::decode_head;
 use crate::wire::{FRAME_HEADER_LEN, Limits, Meta, Signal};
 use crate::{Channel, Code};
 

@@ -7,9 +7,10 @@ use ucrpc_transport::__private::{Mail, peer};
 use ucrpc_transport::{__private::Waiting, Frame};
 
 use crate::call::{CallOptions, ResponseMemory};
-use crate::client::balance::{Outcome, Picked};
+use crate::client::balance::Outcome;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::mailbox::{MailReceiver, Mailbox};
+use crate::client::subchannel::Picked;
 use crate::nested;
 
 /// One attempt, on one connection.

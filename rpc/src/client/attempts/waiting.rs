@@ -8,8 +8,9 @@ use ucrpc_transport::__private::{Mutex, Waiting, is_deferred};
 
 use super::state::CallState;
 use crate::call::MethodName;
-use crate::client::balance::{Pick, Picked, Sending, Subchannel, Unsent};
 use crate::client::connection::Conn;
+use crate::client::subchannel::{Picked, Subchannel};
+use crate::client::wait_queue::{Pick, Sending, Unsent};
 
 /// `None` after the caller has taken the state back, or has dropped the call.
 type Shared = Mutex<Option<CallState>>;

@@ -22,12 +22,12 @@ use super::names::Source;
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
 use super::stale::Listed;
-use super::subchannel::GONE;
-use super::subchannels::Subchannels;
 use super::tracked::{Standing, TrackedEndpoint};
 use crate::alarm::Alarm;
 use crate::call::Among;
 use crate::client::inner::ChannelInner;
+use crate::client::subchannel::GONE;
+use crate::client::subchannels::Subchannels;
 use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
 use crate::{Code, Status};
 

@@ -13,10 +13,10 @@ use super::events::DiscoveryEvents;
 use super::health::ServerState;
 use super::policy::Balance;
 use super::ring::Ring;
-use super::subchannel::{Connector, Found, Picked};
-use super::subchannels::{Search, Subchannels};
 use crate::call::{Among, RoutingHint};
 use crate::client::connection::Conn;
+use crate::client::subchannel::{Connector, Found, Picked};
+use crate::client::subchannels::{Search, Subchannels};
 use crate::{Code, Status};
 
 /// A server, for as long as the list has it.

@@ -12,10 +12,10 @@ use ucrpc_transport::__private::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
 use super::merge::merge;
-use super::subchannel::Found;
 use crate::call::decode::decode_response_message;
 use crate::call::{Among, RawResponse, Response};
 use crate::client::call::decode_polled;
+use crate::client::subchannel::Found;
 use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
 use crate::cluster::{Endpoint, MAX_SERVERS};
 use crate::{Code, Deadline, Status};

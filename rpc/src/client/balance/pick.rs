@@ -6,12 +6,12 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use super::endpoint_set::{EndpointSet, without_server};
-use super::subchannel::{Found, GONE, Picked};
-use super::subchannels::Search;
 use crate::alarm::Alarm;
 use crate::call::CallOptions;
 use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
+use crate::client::subchannel::{Found, GONE, Picked};
+use crate::client::subchannels::Search;
 use crate::{Code, Deadline, Status, nested};
 
 /// The connection that an earlier call of this thread has picked, perhaps for another channel. It does not keep that open.

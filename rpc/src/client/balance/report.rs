@@ -8,9 +8,9 @@ use ucrpc_transport::__private::peer;
 use super::choice::Outcome;
 use super::endpoint_set::EndpointSnapshot;
 use super::health::{ServerHealth, ServerState, nearness};
-use super::subchannel::Subchannel;
 use crate::call::CallOptions;
 use crate::client::Channel;
+use crate::client::subchannel::Subchannel;
 use crate::cluster::{Balance, ResolveError};
 
 impl Channel {

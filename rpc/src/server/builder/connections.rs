@@ -22,7 +22,7 @@ impl ServerBuilder {
         self.note(result)
     }
 
-    /// See [`crate::__private::tunnel::adopting`].
+    /// See [`crate::tunnel::adopting`].
     pub(crate) fn adopting(mut self, address: impl IntoAddress) -> Self {
         let result = address.into_address().map(|address| self.binds.push(Bind::Adopted(address)));
         self.note(result)

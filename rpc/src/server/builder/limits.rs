@@ -102,7 +102,7 @@ impl ServerBuilder {
         self
     }
 
-    pub(crate) fn tunnel(mut self, config: crate::streams::TunnelConfig) -> Self {
+    pub(crate) fn tunnel(mut self, config: crate::tunnel::config::TunnelConfig) -> Self {
         self.inner.tunnel = Some(config.into());
         self
     }

@@ -6,10 +6,10 @@ use ucrpc_transport::{ErrorKind, WaitPolicy};
 
 use super::{ServeError, ServerBuilder, invalid};
 use crate::place::{Place, default_wait_policy};
-use crate::server::handlers::Handlers;
-use crate::server::hosts::Hosts;
-use crate::server::unpack;
-use crate::server::workers::Workers;
+use crate::server::admission::decompress;
+use crate::server::execution::handlers::Handlers;
+use crate::server::execution::hosts::Hosts;
+use crate::server::execution::workers::Workers;
 
 impl ServerBuilder {
     /// Declares that this server's calls are independent: their handlers may run in any order, at the same time, and on any
@@ -149,7 +149,7 @@ impl ServerBuilder {
         self
     }
 
-    /// See [`crate::__private::tunnel::wait_as_caller`].
+    /// See [`crate::tunnel::wait_as_caller`].
     pub(crate) fn wait_as_caller(mut self) -> Self {
         self.waits_as_caller = true;
         self
@@ -224,7 +224,7 @@ impl ServerBuilder {
             handlers.pin(methods.index(service, *method) as usize);
         }
 
-        self.inner.unpacking = Some(unpack::permits(&self.inner));
+        self.inner.unpacking = Some(decompress::permits(&self.inner));
         Ok(())
     }
 }

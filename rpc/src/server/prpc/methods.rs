@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 
 use crate::call::{Binding, Peer};
-use crate::server::called::Called;
 use crate::server::dispatch::Method;
+use crate::server::method_id::Called;
+use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
-use crate::server::stats::count;
 use crate::wire::plain::{Names, split_names};
 use crate::wire::{EncodedNames, Meta};
 use crate::{Code, Status};

@@ -24,10 +24,10 @@ use crate::Status;
 use crate::call::shutdown::ServerPhase;
 use crate::call::{Deadline, Reply};
 use crate::codec::CompressType;
+use crate::server::admission::queued::QueueFull;
 use crate::server::dispatch::{Admitted, Call};
 use crate::server::ending::given_up;
-use crate::server::queued::QueueFull;
-use crate::server::runtime;
+use crate::server::execution::panics;
 use crate::server::slot::CallSlot;
 use crate::server::traced::Input;
 
@@ -298,7 +298,7 @@ impl Wake for Answerer {
         let server = tasks.replies.server.clone();
         let _runtime = server.handlers.enter();
         // This drops what the application has left in the reply.
-        if runtime::guard(&server, || tasks.poll_for(self.task)).is_err() {
+        if panics::guard(&server, || tasks.poll_for(self.task)).is_err() {
             self.waker.wake_by_ref();
         }
     }

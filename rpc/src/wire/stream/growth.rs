@@ -4,7 +4,7 @@ use ucrpc_transport::__private::window::Note;
 
 use super::{Stream, StreamConfig};
 use crate::wire::StreamFrameMeta;
-use crate::wire::tunnel::Control;
+use crate::wire::control::Control;
 
 impl Stream {
     /// Returns true if the program has left the window alone, and the peer is ucrpc.

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::*;
+use crate::connection::peer::PeerAction;
 use crate::error::ErrorKindExt;
-use crate::peer::PeerAction;
 
 /// All times are milliseconds.
 const INTERVAL: u64 = 600;

@@ -1,5 +1,5 @@
 //! Exchanges the reports that tell a stuck transfer from a slow one, and the two messages with which a client leaves it.
-//! `proto/outage/transfer.rs` has the rules.
+//! `proto/channel/outage/transfer.rs` has the rules.
 
 use crate::{
     Error, ErrorKind, Result,

@@ -11,15 +11,15 @@ use bytes::Bytes;
 use super::{
     event::{Arrival, Event, Outcome, unexpected},
     prepare::{Preparing, Surveying},
-    prover::Prover,
+    validator::Prover,
 };
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     error::FallbackReasonExt,
     link::ucx::pairing::NoEndpoint,
     lock::Mutex,
+    log_rate_limit::is_news,
     memory::per_process::PerProcess,
-    news::is_news,
     open::{
         endpoint::{close_endpoint, connect, last_call, on_address_sent, unusable},
         setup::Cx,
@@ -39,7 +39,7 @@ use crate::{
             probe::{Fault, Probe, Step},
             search::Search,
         },
-        silence::{Silence, Verdict},
+        validation_timeout::{Silence, Verdict},
     },
     retry::{Goal, Shortfall},
     ucx::{EndpointId, Survey},

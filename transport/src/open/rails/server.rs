@@ -5,7 +5,7 @@ use std::{sync::Arc, task::Poll, time::Instant};
 use super::{
     event::{Arrival, Event, Outcome, unexpected},
     prepare::{Preparing, Surveying},
-    prover::Prover,
+    validator::Prover,
 };
 use crate::{
     Error, FallbackReason, Result,

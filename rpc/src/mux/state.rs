@@ -1,0 +1,224 @@
+//! The state that a stream's halves share with its connection. Each transition is logged at `trace`.
+
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+
+use super::outbox::Outbox;
+use super::received::Received;
+use super::window_ends::Windows;
+use crate::wire::Grants;
+use crate::wire::control::Passes;
+use crate::wire::stream::{Stream, StreamError};
+use crate::{Code, Status};
+
+/// How a stream ended.
+#[derive(Debug, Clone)]
+pub(crate) enum StreamEnd {
+    /// Closed by either side.
+    Closed,
+    /// The peer said how: see [`StreamFrameKind::End`](crate::wire::StreamFrameKind::End).
+    Said(Bytes),
+    /// Broken by a reset, a lost connection, or a peer that broke the rules.
+    Broken(Status),
+}
+
+/// What this side may still add to the stream's outbox.
+///
+/// ```text
+/// Opening ──response──▶ Open ──last request──▶ Finished
+///    │ end                │ end                   │ end
+///    ▼                    ▼                       │
+/// ClosedEarly ─response─▶ Closed ◀────────────────┘
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum SendState {
+    /// No frame may leave: the server has not sent the response, or the client has not received it.
+    Opening,
+    /// The stream has ended before that. A server keeps its last frame for then, and a client does not know whom to tell.
+    ClosedEarly,
+    Open,
+    /// The client has no more requests. It still sends feedback, and its last frame.
+    Finished,
+    /// The outbox has had the last frame, or the peer needs none.
+    Closed,
+}
+
+/// What the reader finds behind the messages that have arrived.
+pub(super) enum RecvState {
+    /// More messages, or the stream's end.
+    Open,
+    /// On the server: the requests have ended in this way. The server may still write.
+    Finished(StreamEnd),
+    /// A client's request could not be sent, or unread messages were dropped. Whatever the peer says at its end, the stream has failed.
+    Lost(Status),
+}
+
+pub(crate) struct StreamState {
+    pub(crate) wire: Stream,
+    /// This is the server's side.
+    pub(super) serves: bool,
+    send: SendState,
+    recv: RecvState,
+    /// Why the stream is closed.
+    pub(crate) end: Option<StreamEnd>,
+    pub(super) received: Received,
+    pub(super) grants: Grants,
+    pub(super) passes: Passes,
+    pub(super) windows: Windows,
+    pub(super) outbox: Outbox,
+    /// The producer itself has sent a message since the reader last waited.
+    pub(super) has_asked: bool,
+    /// A task sends what waits in the outbox.
+    pub(super) draining: bool,
+    pub(crate) reader: Option<Waker>,
+    pub(crate) writer: Option<Waker>,
+}
+
+impl StreamState {
+    pub(super) fn new(wire: Stream, serves: bool, outbox: Outbox) -> Self {
+        Self {
+            wire,
+            serves,
+            send: SendState::Opening,
+            recv: RecvState::Open,
+            end: None,
+            received: Received::default(),
+            grants: Grants::default(),
+            passes: Passes::default(),
+            windows: Windows::default(),
+            outbox,
+            has_asked: false,
+            draining: false,
+            reader: None,
+            writer: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn send(&self) -> SendState {
+        self.send
+    }
+
+    pub(super) fn recv(&self) -> &RecvState {
+        &self.recv
+    }
+
+    /// Returns true while frames have to wait for the response.
+    #[inline]
+    pub(super) fn is_gated(&self) -> bool {
+        matches!(self.send, SendState::Opening | SendState::ClosedEarly)
+    }
+
+    /// Returns true if a client has dropped the stream, and could not tell the server.
+    #[inline]
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.send == SendState::ClosedEarly && !self.serves
+    }
+
+    fn set_send(&mut self, to: SendState) {
+        let from = std::mem::replace(&mut self.send, to);
+        log!(trace, stream = self.wire.id(), side = self.side(), ?from, ?to, end = ?self.ended(), "a stream changes its state");
+    }
+
+    /// The server has sent the response, or the client has received it.
+    pub(super) fn on_response(&mut self) {
+        match self.send {
+            SendState::Opening => self.set_send(SendState::Open),
+            SendState::ClosedEarly => self.set_send(SendState::Closed),
+            SendState::Open | SendState::Finished | SendState::Closed => {}
+        }
+    }
+
+    /// The client has no more requests. Returns false if that was so before, or the stream has ended.
+    pub(crate) fn finish_sending(&mut self) -> bool {
+        let was_open = self.send == SendState::Open;
+        if was_open {
+            self.set_send(SendState::Finished);
+        }
+        was_open
+    }
+
+    /// Both directions end. Only the first reason counts.
+    pub(super) fn on_end(&mut self, end: StreamEnd) {
+        let next = match self.send {
+            SendState::Opening => SendState::ClosedEarly,
+            SendState::Open | SendState::Finished => SendState::Closed,
+            SendState::ClosedEarly | SendState::Closed => return,
+        };
+        self.end = Some(end);
+        self.set_send(next);
+    }
+
+    /// The server gets no more requests. Only the first reason counts.
+    pub(super) fn finish_receiving(&mut self, end: StreamEnd) {
+        if matches!(self.recv, RecvState::Open) {
+            log!(trace, stream = self.wire.id(), side = self.side(), "the requests of a stream have ended");
+            self.recv = RecvState::Finished(end);
+        }
+    }
+
+    pub(super) fn on_loss(&mut self, status: Status) {
+        log!(trace, stream = self.wire.id(), side = self.side(), %status, "a stream has lost a message");
+        self.recv = RecvState::Lost(status);
+    }
+
+    pub(super) fn side(&self) -> &'static str {
+        if self.serves { "server" } else { "client" }
+    }
+
+    pub(super) fn too_long(&self, limit: usize) -> Status {
+        let side = self.side();
+        let text = format!("a message on the stream is longer than the {side}'s max_message of {limit} bytes");
+        Status::new(Code::EMSGSIZE, text)
+    }
+
+    /// The status of a stream whose peer has broken a rule.
+    pub(super) fn violation(&self, error: StreamError) -> Status {
+        match error {
+            StreamError::MessageTooLong { limit } => self.too_long(limit),
+            StreamError::TooFarAhead { .. } => {
+                let remedy = "give the writer a smaller window, or raise the reader's max_unconsumed";
+                Status::new(Code::EREQUEST, format!("{error}: {remedy}"))
+            }
+            error => Status::new(Code::EREQUEST, error.to_string()),
+        }
+    }
+
+    pub(super) fn ended(&self) -> Option<Status> {
+        self.end.as_ref().map(|end| match end {
+            StreamEnd::Closed | StreamEnd::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
+            StreamEnd::Broken(status) => status.clone(),
+        })
+    }
+
+    /// Ready when the peer writes no more. Otherwise, the next message wakes the task.
+    pub(crate) fn poll_end(&mut self, cx: &Context<'_>) -> Poll<StreamEnd> {
+        match (&self.recv, &self.end) {
+            (RecvState::Finished(end), _) | (RecvState::Open, Some(end)) => Poll::Ready(end.clone()),
+            (RecvState::Lost(status), Some(_)) => Poll::Ready(StreamEnd::Broken(status.clone())),
+            (RecvState::Open | RecvState::Lost(_), None) => {
+                self.reader = Some(cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Counts the `messages` whose frames come next.
+    #[inline]
+    pub(super) fn note_written(&mut self, messages: usize) {
+        // The window is announced before the second message, because a stream with only one gains nothing from it.
+        if (self.grants.written()..self.grants.written() + messages as u64).contains(&1) {
+            self.wire.window_frame().into_iter().for_each(|meta| self.outbox.push(meta.to_frame()));
+        }
+        self.grants.note_written(messages);
+    }
+
+    pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.outbox.poll_flush(more, cx).map_err(|error| {
+            // The rest of a broken message is useless.
+            self.outbox.clear();
+            ucrpc_transport::Error::from(error).into()
+        })
+    }
+}

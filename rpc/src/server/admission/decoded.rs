@@ -1,0 +1,158 @@
+//! Counts what a request takes when it is decoded against `max_running_bytes`, before it is decoded.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::call::CallContext;
+use crate::call::decode::layout::RequestLayout;
+use crate::call::decode::{Hold, StreamLimit, memory_of_pieces};
+use crate::codec::CompressType;
+use crate::server::execution::workers::Stage;
+use crate::server::method_id::Called;
+use crate::server::metrics::stats::count;
+use crate::server::shared::ServerInner;
+use crate::shard::LocalArc;
+use crate::wire::Segments;
+use crate::{Code, Status};
+
+/// A request that cannot take more than this may count without a scan. A message of a stream counts only if decoding adds more than
+/// this, because the stream's window holds far more.
+const SMALL: u64 = 64 << 10;
+
+/// A server with workers scans this many records of a request in place, which takes some tens of microseconds.
+const STEPS_IN_PLACE: usize = 4096;
+
+/// Returns the bytes that a call needs for its message, which is compressed `how`. `None` means that a worker must find that out,
+/// so the call must be [postponed](crate::server::dispatch::Admitted::postpone).
+///
+/// # Errors
+///
+/// If the message can never fit.
+#[inline(always)]
+pub(in crate::server) fn weigh(
+    (called, layout): (Called, Option<&'static RequestLayout>),
+    server: &LocalArc<ServerInner>,
+    context: &mut CallContext,
+    message: &Bytes,
+    how: CompressType,
+) -> Result<Option<usize>, Status> {
+    match layout {
+        None => Ok(Some(message.len())),
+        Some(layout) => weigh_with(called, layout, server.shared(), context, message, how),
+    }
+}
+
+#[inline(never)]
+fn weigh_with(
+    called: Called,
+    layout: &'static RequestLayout,
+    server: &Arc<ServerInner>,
+    context: &mut CallContext,
+    message: &Bytes,
+    how: CompressType,
+) -> Result<Option<usize>, Status> {
+    if called.declared().is_some_and(|method| method.client_streaming) {
+        let server = server.clone();
+        let hold = move || Box::new(Held { server: server.clone(), layout, bytes: 0 }) as Box<dyn Hold>;
+        context.extensions_mut().insert(StreamLimit(Box::new(hold)));
+    }
+    if how != CompressType::None {
+        return Ok(None);
+    }
+    in_place(server, layout, message).map(|memory| charge(server, message, memory)).transpose()
+}
+
+/// Returns the bytes that a queued call needs for its message, after decompression.
+pub(in crate::server) async fn weigh_queued(
+    server: &ServerInner,
+    layout: Option<&'static RequestLayout>,
+    message: &Bytes,
+) -> Result<usize, Status> {
+    let Some(layout) = layout else { return Ok(message.len()) };
+    let memory = match in_place(server, layout, message) {
+        Some(memory) => memory,
+        None => {
+            let workers = server.handlers.workers().expect("a server without workers scans in place");
+            let message = message.clone();
+            let limit = server.admission.max_bytes;
+            workers.spawn(None, Stage::New, None, async move { layout.memory(&message[..], limit) }).await
+        }
+    };
+    charge(server, message, memory)
+}
+
+/// The memory of a decoded message, or `None` if finding that out would hold up a dispatcher that has workers.
+fn in_place(server: &ServerInner, layout: &RequestLayout, message: &[u8]) -> Option<u64> {
+    let max_bytes = server.admission.max_bytes;
+    let max_calls = server.admission.max_calls as u64;
+    // A short message counts with its worst case and needs no scan, if `max_concurrency` such calls would fit.
+    let at_most = layout.at_most(message.len());
+    if at_most <= SMALL && at_most.saturating_mul(max_calls) <= max_bytes {
+        return Some(at_most);
+    }
+    let steps = if server.handlers.workers().is_some() { STEPS_IN_PLACE } else { usize::MAX };
+    layout.memory_within(message, max_bytes, steps)
+}
+
+/// A call keeps either its serialized message or the decoded one, so the larger of the two counts.
+fn charge(server: &ServerInner, message: &[u8], memory: u64) -> Result<usize, Status> {
+    if memory > server.admission.max_bytes {
+        return Err(server.refused(never_fits(message.len(), server.admission.max_bytes)));
+    }
+    Ok(message.len().max(memory as usize))
+}
+
+#[cold]
+fn never_fits(len: usize, max_bytes: u64) -> Status {
+    let text = format!(
+        "a message of {len} bytes would take more than the server's max_running_bytes of {max_bytes} when it is decoded: \
+         send fewer records in one message, or raise that limit"
+    );
+    Status::new(Code::ELIMIT, text)
+}
+
+/// What decoding has added to the latest message of a stream.
+struct Held {
+    server: Arc<ServerInner>,
+    layout: &'static RequestLayout,
+    bytes: usize,
+}
+
+impl Hold for Held {
+    fn take(&mut self, message: &Segments) -> Result<(), Status> {
+        if self.layout.at_most(message.len()) <= SMALL {
+            return Ok(());
+        }
+        let admission = &self.server.admission;
+        let memory = memory_of_pieces(self.layout, message, admission.max_bytes);
+        let added = memory.saturating_sub(message.len() as u64);
+        let refusal = if memory > admission.max_bytes {
+            never_fits(message.len(), admission.max_bytes)
+        } else if added <= SMALL {
+            return Ok(());
+        } else {
+            let taken = admission.take_bytes(added as usize);
+            if taken as u64 == added {
+                self.bytes = taken;
+                return Ok(());
+            }
+            admission.give_bytes(taken);
+            admission.out_of_bytes()
+        };
+        count(&self.server.counters.limited);
+        Err(refusal)
+    }
+
+    fn release(&mut self) {
+        if self.bytes > 0 {
+            self.server.admission.give_bytes(std::mem::take(&mut self.bytes));
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
