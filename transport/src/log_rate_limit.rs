@@ -11,7 +11,7 @@ use crate::{lock::Mutex, memory::per_process::PerProcess};
 /// All lines are forgotten this long after the first.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// The most lines to remember, because peers choose parts of them. Further ones are always news.
+/// The most lines to remember, because peers choose parts of them. Further ones are always logged.
 const MAX_LINES: usize = 4096;
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Recent {
 }
 
 /// Returns true once a minute for equal lines.
-pub fn is_news(line: impl Hash) -> bool {
+pub fn should_log(line: impl Hash) -> bool {
     static RECENT: PerProcess<Mutex<Recent>> = PerProcess::new(Mutex::default);
 
     let mut hasher = DefaultHasher::new();

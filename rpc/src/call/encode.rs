@@ -188,7 +188,7 @@ pub fn encode_error(status: &Status, correlation_id: i64, signal: Signal, limits
     let mut metadata = status.metadata();
     let taken = metadata.bytes() + metadata.len() * ENTRY_ROOM;
     if taken > room || metadata.len() > limits.max_user_fields {
-        if ucrpc_transport::__private::is_news((module_path!(), status.code())) {
+        if ucrpc_transport::__private::should_log((module_path!(), status.code())) {
             log!(warn, %status, "the metadata of an error does not fit into a response");
         }
         metadata = &NO_METADATA;

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::thread::LocalKey;
 
-use ucrpc_transport::__private::free_list::Spares;
+use ucrpc_transport::__private::free_list::FreeList;
 
 /// Has the default value until somebody writes to it. Only then does it take memory: that of an earlier box which this
 /// thread has dropped, if there is one.
@@ -16,7 +16,7 @@ pub(super) trait StaticDefault: Default + 'static {
     fn static_default() -> &'static Self;
 
     /// Where this thread keeps unused boxes.
-    fn spares() -> &'static LocalKey<Spares<Self>>;
+    fn spares() -> &'static LocalKey<FreeList<Self>>;
 
     /// Returns to the default value. It may keep small allocations. Assigning a whole new value would cost about twice as much.
     fn reset(&mut self);
@@ -73,7 +73,7 @@ impl<T: StaticDefault> Drop for LazyBox<T> {
 
 #[inline(never)]
 fn reuse<T: StaticDefault>() -> Box<T> {
-    T::spares().try_with(Spares::take).ok().flatten().unwrap_or_default()
+    T::spares().try_with(FreeList::take).ok().flatten().unwrap_or_default()
 }
 
 #[inline(never)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::LocalKey;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::free_list::Spares, RecvBuf};
+use ucrpc_transport::{__private::free_list::FreeList, RecvBuf};
 
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};
@@ -201,8 +201,8 @@ impl StaticDefault for RareOptions {
         &UNSET
     }
 
-    fn spares() -> &'static LocalKey<Spares<Self>> {
-        thread_local!(static SPARES: Spares<RareOptions> = const { Spares::new() });
+    fn spares() -> &'static LocalKey<FreeList<Self>> {
+        thread_local!(static SPARES: FreeList<RareOptions> = const { FreeList::new() });
         &SPARES
     }
 

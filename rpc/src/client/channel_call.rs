@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 #[cfg(feature = "tower")]
 use ucrpc_transport::__private::Mutex;
-use ucrpc_transport::__private::free_list::Spares;
+use ucrpc_transport::__private::free_list::FreeList;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::balance::LastConnection;
@@ -24,7 +24,7 @@ use crate::mux::Owner;
 
 thread_local! {
     /// The empty boxes of ended calls. A future is moved several times, and taking a box costs less than moving the state.
-    static SPARE: Spares<Boxed> = const { Spares::new() };
+    static SPARE: FreeList<Boxed> = const { FreeList::new() };
 }
 
 /// The memory of a call, which later calls use again.
@@ -65,7 +65,7 @@ impl ChannelCall {
     #[inline]
     pub(super) fn start(channel: Arc<ChannelInner>, call: RawCall, opens: Option<&Opens>) -> Self {
         let started = call.options.started.unwrap_or_else(Instant::now);
-        let mut boxed = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_default();
+        let mut boxed = SPARE.try_with(FreeList::take).ok().flatten().unwrap_or_default();
         let Boxed { state, mailbox, last, .. } = &mut *boxed;
         let state = fill(state, CallState::new(channel, call, started, mailbox.take()));
         state.begin(opens, last);

@@ -249,10 +249,10 @@ impl Subchannel {
             core.since = Instant::now();
         }
         core.has_late_call = false;
-        let is_news = !core.state.is_like(&next);
+        let should_log = !core.state.is_like(&next);
         let waiters = core.waiters.take_if(|_| !matches!(next, State::Connecting(..)));
         let before = self.update(&mut core, |core| std::mem::replace(&mut core.state, next));
-        if let (State::Ready(conn, _), true) = (&before, is_news) {
+        if let (State::Ready(conn, _), true) = (&before, should_log) {
             // Before anybody sees the new state, because calls that remember this connection do not take the lock.
             conn.retired.store(true, Ordering::Release);
         }
@@ -261,7 +261,7 @@ impl Subchannel {
         let current = core.promote_spare();
         drop(core);
         current.inspect(|conn| conn.streams.wake_task());
-        if is_news {
+        if should_log {
             if let State::Ready(conn, _) = before {
                 conn.retire();
             }

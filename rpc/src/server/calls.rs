@@ -16,7 +16,7 @@ use super::dispatch::Method;
 use super::execution::handlers::Site;
 use super::execution::turns::Turn;
 use super::execution::workers::Stage;
-use super::method_id::Called;
+use super::method_id::MethodRef;
 use super::metrics::monitor::Monitor;
 use super::metrics::stats::count;
 use super::shared::ServerInner;
@@ -332,7 +332,7 @@ pub struct Delivery {
 
 struct Success {
     server: LocalArc<ServerInner>,
-    called: Called,
+    called: MethodRef,
     took: Duration,
 }
 
@@ -362,7 +362,7 @@ debug!(NewCall, |this| method: this.context.method());
 /// Tells the overload check if a call is dropped before its deadline.
 struct Unanswered<'a> {
     server: &'a ServerInner,
-    called: Called,
+    called: MethodRef,
     site: Site,
     admitted: Instant,
     /// [`Deadline::NEVER`] once the call has its result.

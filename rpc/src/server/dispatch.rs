@@ -29,7 +29,7 @@ use super::execution::pooled::{Pooled, Progress};
 use super::execution::stopwatch::Stopwatch;
 use super::impatient::Impatient;
 use super::interceptors::Observed;
-use super::method_id::Called;
+use super::method_id::MethodRef;
 use super::metrics::stats::count;
 use super::running::{Running, poll_into};
 use super::shared::ServerInner;
@@ -48,7 +48,7 @@ use crate::{Code, Status};
 #[derive(Clone)]
 pub(super) struct Method {
     pub(super) service: Arc<dyn Service>,
-    pub(super) called: Called,
+    pub(super) called: MethodRef,
     /// Where its protocol polls it, unless it belongs on the pool.
     pub(super) in_place: Site,
     pub(super) layout: Option<&'static RequestLayout>,
@@ -102,13 +102,13 @@ impl ServerInner {
 
     /// Returns true if the large attachments of this method stay at the client until its handler asks for them.
     #[inline]
-    pub(super) fn is_on_demand(&self, called: Called) -> bool {
+    pub(super) fn is_on_demand(&self, called: MethodRef) -> bool {
         !self.on_demand.is_empty() && self.on_demand.contains(&(called.service.name, called.method))
     }
 
     /// Takes a place for a call. Returns `None` if there is none, and the call may wait for one.
     #[inline(never)]
-    fn enter(&self, called: Called, bytes: usize) -> Result<Option<Taken>, Status> {
+    fn enter(&self, called: MethodRef, bytes: usize) -> Result<Option<Taken>, Status> {
         let may_wait = match self.admission.enter(called.service.name, called.method, bytes) {
             Ok(taken) => return Ok(Some(taken)),
             Err(_) if self.handlers.is_concurrent() => {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::execution::handlers::Site;
 use super::execution::stopwatch::Stopwatch;
 use super::interceptors::Observed;
-use super::method_id::Called;
+use super::method_id::MethodRef;
 use super::shared::ServerInner;
 use crate::call::{Deadline, Reply, compress_early};
 use crate::codec::CompressType;
@@ -18,7 +18,7 @@ pub(super) type CallResult = Result<Reply, Status>;
 
 /// What has to happen at the end of a call.
 pub(super) struct Ending {
-    pub(super) called: Called,
+    pub(super) called: MethodRef,
     pub(super) observed: Option<Observed>,
     /// `None` unless latencies are measured, or interceptors see the call.
     pub(super) begun: Option<Instant>,
@@ -76,9 +76,9 @@ impl Ending {
 /// On a concurrent server, compresses a response in brpc's protocol on the thread that has run its handler, and as part of its
 /// method's time. So a method whose responses take long to compress moves to the pool, where no connection's lock is held.
 #[inline(always)]
-pub(super) fn compress(server: &ServerInner, called: Called, site: Site, result: &mut CallResult) {
+pub(super) fn compress(server: &ServerInner, called: MethodRef, site: Site, result: &mut CallResult) {
     #[inline(never)]
-    fn timed(server: &ServerInner, called: Called, site: Site, reply: &mut Reply) {
+    fn timed(server: &ServerInner, called: MethodRef, site: Site, reply: &mut Reply) {
         if !reply.context.has_heading() && reply.context.stream().is_none() {
             let stopwatch = Stopwatch::start(server);
             compress_early(reply);

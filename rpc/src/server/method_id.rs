@@ -9,14 +9,14 @@ use crate::service::{MethodDescriptor, MethodId, Registry, ServiceDescriptor};
 
 /// A method of a server.
 #[derive(Clone, Copy)]
-pub(super) struct Called {
+pub(super) struct MethodRef {
     pub(super) service: &'static ServiceDescriptor,
     pub(super) method: MethodId,
     /// Its place in [`MethodTable::all`]. It saves each call a hash of the service's name.
     pub(super) index: u32,
 }
 
-impl Called {
+impl MethodRef {
     /// `None` if the service does not declare the method, as in a gateway.
     #[inline]
     pub(super) fn declared(self) -> Option<&'static MethodDescriptor> {
@@ -35,7 +35,7 @@ impl Called {
     }
 }
 
-impl fmt::Display for Called {
+impl fmt::Display for MethodRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.service.name, self.declared().map_or("?", |method| method.name))
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Called {
 /// Numbers the methods that a server's services declare. All others share the next number, because callers choose their names.
 #[derive(Default)]
 pub(super) struct MethodTable {
-    pub(super) all: Vec<Called>,
+    pub(super) all: Vec<MethodRef>,
     /// No peer chooses the keys, so a fast hash is safe.
     indices: FxHashMap<(&'static str, MethodId), u32>,
 }
@@ -56,7 +56,7 @@ impl MethodTable {
             .map(|service| service.descriptor())
             .flat_map(|service| (0..service.methods.len() as u32).map(move |method| (service, MethodId(method))));
         let all: Vec<_> =
-            methods.zip(0..).map(|((service, method), index)| Called { service, method, index }).collect();
+            methods.zip(0..).map(|((service, method), index)| MethodRef { service, method, index }).collect();
         let indices = all.iter().map(|called| ((called.service.name, called.method), called.index)).collect();
         Self { all, indices }
     }
@@ -66,8 +66,8 @@ impl MethodTable {
         self.all.len() + 1
     }
 
-    pub(super) fn called(&self, service: &'static ServiceDescriptor, method: MethodId) -> Called {
-        Called { service, method, index: self.index(service.name, method) }
+    pub(super) fn called(&self, service: &'static ServiceDescriptor, method: MethodId) -> MethodRef {
+        MethodRef { service, method, index: self.index(service.name, method) }
     }
 
     pub(super) fn index(&self, service: &'static str, method: MethodId) -> u32 {

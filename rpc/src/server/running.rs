@@ -11,7 +11,7 @@ use super::ending::CallResult;
 use super::execution::handlers::Site;
 use super::execution::panics;
 use super::execution::stopwatch::Stopwatch;
-use super::method_id::Called;
+use super::method_id::MethodRef;
 use super::metrics::stats::count;
 use super::shared::ServerInner;
 use crate::call::Inherited;
@@ -36,7 +36,7 @@ pub(super) fn poll_into(handler: &mut Option<ReplyFuture>, ended: &mut Option<Ca
 /// Dropping this drops the handler, and frees the call's place.
 pub(super) struct Running {
     pub(super) server: LocalArc<ServerInner>,
-    pub(super) called: Called,
+    pub(super) called: MethodRef,
     pub(super) site: Site,
     /// `None` after the end.
     pub(super) handler: Option<ReplyFuture>,

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ucrpc_transport::__private::gather::{FEW, Gather, LARGE, Memory};
 use ucrpc_transport::{
-    __private::{free_list::Spares, small},
+    __private::{free_list::FreeList, small},
     Frame,
 };
 
@@ -26,7 +26,7 @@ pub(crate) const MESSAGE_AS_BODY: usize = 16 << 10;
 const SPARE_PIECES: usize = 4;
 
 thread_local! {
-    static SPARE: Spares<Parts> = const { Spares::new() };
+    static SPARE: FreeList<Parts> = const { FreeList::new() };
 }
 
 /// A serialized message with room in front of it for the header and the meta.
@@ -100,7 +100,7 @@ impl MessageBuf {
     /// A message of `len` arbitrary bytes.
     #[inline]
     fn with_len(len: usize, names: usize) -> Self {
-        let mut parts = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_else(Parts::new);
+        let mut parts = SPARE.try_with(FreeList::take).ok().flatten().unwrap_or_else(Parts::new);
         (parts.start, parts.end) = (HEADROOM + names, HEADROOM + names + len);
         if parts.buf.len() < parts.end {
             parts.enlarge();

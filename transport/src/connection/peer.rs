@@ -57,8 +57,8 @@ impl PeerRef<'_> {
     }
 
     /// Ends an idle connection without heartbeat if its peer's host is silent right now. The next call is better off with a new one.
-    pub fn check_after_rest(self) {
-        if self.0.shared().has_rested() && self.is_idle_socket_silent() {
+    pub fn check_after_idle(self) {
+        if self.0.shared().has_idled() && self.is_idle_socket_silent() {
             self.0.abort();
         }
     }

@@ -343,7 +343,7 @@ impl Core {
             listener.handshake_over();
         }
         self.io.handshakes -= 1;
-        self.io.end_proof(key);
+        self.io.end_validation(key);
         self.settle(key, Ok(()));
     }
 

@@ -276,7 +276,7 @@ impl Core {
             match timer {
                 Timer::Connection(key) => drop(self.guarded(key, |core| core.on_connection_timer(key))),
                 Timer::Listener(key) => self.on_listener_timer(key),
-                Timer::Proofs => self.io.admit_next_proof(),
+                Timer::ValidationSlots => self.io.admit_next_validation(),
                 Timer::Sleep(state) => drop(guard(&self.io.shared.counters, "a waker", || state.fire())),
             }
         }

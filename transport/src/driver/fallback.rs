@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crate::{
     FallbackReason,
     lock::Mutex,
-    log_rate_limit::is_news,
+    log_rate_limit::should_log,
     memory::per_process::PerProcess,
     shared::{
         info::{ConnectionInfo, Transport},
@@ -24,7 +24,9 @@ static KNOWN: PerProcess<Mutex<BTreeMap<IpAddr, bool>>> = PerProcess::new(Mutex:
 pub(crate) fn note(info: &ConnectionInfo) {
     let Some(peer) = info.peer else { return };
     match &info.fallback_reason {
-        Some(reason) if !is_news((peer.ip(), reason.to_string())) => log!(debug, %peer, %reason, "tcp instead of ucx"),
+        Some(reason) if !should_log((peer.ip(), reason.to_string())) => {
+            log!(debug, %peer, %reason, "tcp instead of ucx")
+        }
         Some(reason) if is_loss(peer.ip(), reason) => log!(warn, %peer, %reason, "tcp instead of ucx"),
         Some(reason) => log!(info, %peer, %reason, "tcp instead of ucx"),
         None if matches!(info.transport, Transport::Ucx(_)) => _ = remember(peer.ip(), true),

@@ -35,9 +35,9 @@ use crate::{
 pub(crate) struct Idle {
     /// How many data frames had moved, in both directions, when the timer last fired.
     pub(crate) frames: u64,
-    /// When that number last changed, a rest was last offered, or the connection became unwatched.
+    /// When that number last changed, the idle state was last offered, or the connection became unwatched.
     pub(crate) since: Instant,
-    /// The only timer of a connection that rests. `None` if it does not.
+    /// The only timer of a connection in the idle state. `None` outside that state.
     pub(crate) upkeep_at: Option<Instant>,
     /// When a stopping server dismissed a peer that has no heartbeat.
     pub(crate) dismissed_at: Option<Instant>,
@@ -208,16 +208,16 @@ impl ConnCore {
         self.known
     }
 
-    /// Notes that the peer has sent something, and so is alive. That may end a rest.
+    /// Notes that the peer has sent something, and so is alive. That may end the idle state.
     #[inline]
     pub(crate) fn heard(&mut self, io: &mut Io) {
-        if self.proto.heard(io.now) || self.is_resting() {
+        if self.proto.heard(io.now) || self.is_in_idle_state() {
             self.make_ready(io);
         }
     }
 
     #[inline]
-    pub(crate) fn is_resting(&self) -> bool {
+    pub(crate) fn is_in_idle_state(&self) -> bool {
         self.idle.upkeep_at.is_some()
     }
 

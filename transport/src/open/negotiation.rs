@@ -78,7 +78,7 @@ pub(super) enum Stage {
     /// The dialling side has sent its UCX worker address, and waits for the server's answer.
     Shown(Shown),
     /// Both sides have agreed on UCX and are testing the path.
-    Proving(Proving),
+    Validating(Validating),
     /// Both sides choose RDMA ports and prove them, instead of the four stages above.
     Rails(Rails),
     /// This side has sent a Fallback, and waits for the peer's.
@@ -118,7 +118,7 @@ pub(super) struct Shown {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Proving {
+pub(super) struct Validating {
     ep: EndpointId,
     terms: Terms,
     started: Instant,
@@ -242,7 +242,7 @@ impl Negotiation {
     /// The endpoint that is being tested.
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
         match &self.stage {
-            Stage::Proving(proving) => Some(proving.ep),
+            Stage::Validating(validating) => Some(validating.ep),
             Stage::Rails(rails) => rails.endpoint(),
             _ => None,
         }

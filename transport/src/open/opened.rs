@@ -8,7 +8,7 @@ use super::terms::Terms;
 use crate::{
     event::poller::Key,
     link::Link,
-    log_rate_limit::is_news,
+    log_rate_limit::should_log,
     retry::Route,
     shared::{
         dispatcher,
@@ -79,7 +79,7 @@ pub(super) fn info(transport: Transport, max_message: u64, max_head: u32) -> Con
 /// The lanes of a connection that opens over `ep`. Logs the cause if they are slower than its card allows.
 pub(super) fn lanes(worker: &Worker, ep: EndpointId) -> String {
     let lanes = worker.endpoint_info(ep);
-    if let Some(obstacle) = worker.context().devx.why_rc_verbs(&lanes).filter(|obstacle| is_news(obstacle)) {
+    if let Some(obstacle) = worker.context().devx.why_rc_verbs(&lanes).filter(|obstacle| should_log(obstacle)) {
         log!(info, reason = %obstacle.why(), fix = %obstacle.fix(), "rc_verbs instead of the faster rc_mlx5");
     }
     lanes

@@ -14,27 +14,27 @@ use crate::stats::ConnectionCounters;
 /// How many to remember.
 const MOST: usize = 1024;
 
-static POOR: PerProcess<Mutex<BTreeSet<SocketAddr>>> = PerProcess::new(Mutex::default);
+static FAILED: PerProcess<Mutex<BTreeSet<SocketAddr>>> = PerProcess::new(Mutex::default);
 
-fn poor() -> MutexGuard<'static, BTreeSet<SocketAddr>> {
-    POOR.get().lock()
+fn failed() -> MutexGuard<'static, BTreeSet<SocketAddr>> {
+    FAILED.get().lock()
 }
 
 /// A connection to this address has ended.
 pub(crate) fn note(address: Option<SocketAddr>, counters: &ConnectionCounters) {
     let Some(address) = address.filter(|_| counters.frames_sent.get() > 0) else { return };
-    let mut poor = poor();
+    let mut failed = failed();
     if counters.frames_received.get() > 0 {
-        poor.remove(&address);
-    } else if poor.len() < MOST {
-        poor.insert(address);
+        failed.remove(&address);
+    } else if failed.len() < MOST {
+        failed.insert(address);
     }
 }
 
 /// Puts these addresses behind the others.
 pub(crate) fn last(addresses: &mut VecDeque<SocketAddr>) {
     if addresses.len() > 1 {
-        let poor = poor();
-        addresses.make_contiguous().sort_by_key(|address| poor.contains(address));
+        let failed = failed();
+        addresses.make_contiguous().sort_by_key(|address| failed.contains(address));
     }
 }

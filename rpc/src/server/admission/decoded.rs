@@ -9,7 +9,7 @@ use crate::call::decode::layout::RequestLayout;
 use crate::call::decode::{Hold, StreamLimit, memory_of_pieces};
 use crate::codec::CompressType;
 use crate::server::execution::workers::Stage;
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 use crate::shard::LocalArc;
@@ -31,7 +31,7 @@ const STEPS_IN_PLACE: usize = 4096;
 /// If the message can never fit.
 #[inline(always)]
 pub(in crate::server) fn weigh(
-    (called, layout): (Called, Option<&'static RequestLayout>),
+    (called, layout): (MethodRef, Option<&'static RequestLayout>),
     server: &LocalArc<ServerInner>,
     context: &mut CallContext,
     message: &Bytes,
@@ -45,7 +45,7 @@ pub(in crate::server) fn weigh(
 
 #[inline(never)]
 fn weigh_with(
-    called: Called,
+    called: MethodRef,
     layout: &'static RequestLayout,
     server: &Arc<ServerInner>,
     context: &mut CallContext,

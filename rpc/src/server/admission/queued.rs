@@ -11,7 +11,7 @@ use super::decompress::{self, Explain};
 use super::limits::{Exceeded, Taken};
 use crate::Status;
 use crate::codec::CompressType;
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::server::shared::ServerInner;
 use crate::service::RequestLayout;
 
@@ -57,7 +57,7 @@ impl Waiting {
     /// Decompresses the message if it is compressed `how`, and waits for a place.
     pub(in crate::server) async fn prepare(
         self,
-        called: Called,
+        called: MethodRef,
         layout: Option<&'static RequestLayout>,
         how: CompressType,
         explain: Explain,

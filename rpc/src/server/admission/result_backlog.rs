@@ -11,7 +11,7 @@ use ucrpc_transport::__private::Mutex;
 const LIMIT: usize = 16 << 20;
 
 #[derive(Default)]
-pub(in crate::server) struct Untaken {
+pub(in crate::server) struct ResultBacklog {
     bytes: AtomicUsize,
     /// A paused handler that resumes wakes the next one of its method. With one queue for all, a method that gets no worker
     /// would hold up the others.
@@ -19,14 +19,14 @@ pub(in crate::server) struct Untaken {
 }
 
 #[cfg(all(debug_assertions, not(test)))]
-impl Drop for Untaken {
+impl Drop for ResultBacklog {
     fn drop(&mut self) {
         let left = *self.bytes.get_mut();
         assert!(left == 0 || std::thread::panicking(), "results have left {left} bytes untaken");
     }
 }
 
-impl Untaken {
+impl ResultBacklog {
     pub(in crate::server) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -56,20 +56,20 @@ impl Untaken {
 mod tests {
     use std::task::{Context, Waker};
 
-    use super::{LIMIT, Untaken};
+    use super::{LIMIT, ResultBacklog};
 
     #[test]
     fn a_method_that_gets_no_worker_holds_up_no_other() {
-        let untaken = Untaken::default();
-        let mut handlers = [0, 1, 1].map(|method| Box::pin(untaken.room(method)));
+        let result_backlog = ResultBacklog::default();
+        let mut handlers = [0, 1, 1].map(|method| Box::pin(result_backlog.room(method)));
         let mut resumes = |at: usize| handlers[at].as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
 
-        untaken.add(LIMIT + 1);
+        result_backlog.add(LIMIT + 1);
         assert_eq!([0, 1, 2].map(&mut resumes), [false; 3]);
-        untaken.remove(1);
+        result_backlog.remove(1);
         assert!(!resumes(1));
 
-        untaken.remove(1);
+        result_backlog.remove(1);
         assert_eq!([1, 2, 0].map(resumes), [true; 3]);
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use ucrpc_transport::{__private::Mutex, Dispatcher};
 
-use super::result_backlog::Untaken;
+use super::result_backlog::ResultBacklog;
 use crate::alarm;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
@@ -36,13 +36,20 @@ pub(crate) struct Unread {
     read_at: Mutex<Instant>,
     /// Wakes one paused handler, which wakes the next if there is room.
     room: Notify,
-    untaken: Untaken,
+    result_backlog: ResultBacklog,
 }
 
 impl Unread {
     pub(crate) fn new(server: Arc<ServerInner>, dispatcher: Dispatcher) -> Arc<Self> {
         let (bytes, read_at) = (AtomicUsize::new(0), Mutex::new(Instant::now()));
-        Arc::new(Self { server, dispatcher, bytes, read_at, room: Notify::new(), untaken: Untaken::default() })
+        Arc::new(Self {
+            server,
+            dispatcher,
+            bytes,
+            read_at,
+            room: Notify::new(),
+            result_backlog: ResultBacklog::default(),
+        })
     }
 
     #[inline]
@@ -119,12 +126,12 @@ impl Unread {
 
     /// Counts a worker's result until the guard is dropped.
     pub(crate) fn add_finished(self: Arc<Self>, bytes: usize) -> Finished {
-        self.untaken.add(bytes);
+        self.result_backlog.add(bytes);
         Finished { unread: self, bytes }
     }
 
     async fn wait_until_taken(self: Arc<Self>, method: usize) {
-        self.untaken.room(method).await;
+        self.result_backlog.room(method).await;
     }
 }
 
@@ -136,7 +143,7 @@ pub(crate) struct Finished {
 
 impl Drop for Finished {
     fn drop(&mut self) {
-        self.unread.untaken.remove(self.bytes);
+        self.unread.result_backlog.remove(self.bytes);
     }
 }
 
@@ -159,7 +166,7 @@ impl Pause {
 
     /// Ready if a worker may poll the handler of the method with this index.
     pub(crate) fn poll_on_worker(&mut self, unread: &Arc<Unread>, method: usize, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_while(unread.untaken.is_full(), || unread.clone().wait_until_taken(method), cx)
+        self.poll_while(unread.result_backlog.is_full(), || unread.clone().wait_until_taken(method), cx)
     }
 
     #[inline]

@@ -18,7 +18,7 @@ use super::slowness::Slowness;
 use super::workers::Workers;
 use crate::server::admission::limits::Admission;
 use crate::server::admission::overload::Executor;
-use crate::server::method_id::{Called, MethodTable};
+use crate::server::method_id::{MethodRef, MethodTable};
 
 /// Which threads poll a handler. Overload control keeps separate accounts for each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,9 +44,9 @@ pub(crate) struct Handlers {
     pub(in crate::server) clock: Clock,
     is_concurrent: bool,
     runtime: Option<Handle>,
-    /// With the accounts of each method, by [`Called::index`].
+    /// With the accounts of each method, by [`MethodRef::index`].
     pool: Option<(Pool, Vec<Arc<Executor>>)>,
-    /// By [`Called::index`]. Empty unless the pool is [`Pool::Workers`].
+    /// By [`MethodRef::index`]. Empty unless the pool is [`Pool::Workers`].
     slowness: Box<[Slowness]>,
     hosts: Option<(Hosts, Arc<Executor>)>,
 }
@@ -81,7 +81,7 @@ impl Handlers {
         let is_narrow = max_calls as f64 <= workers.share(0)();
         let common = Executor::new(max_calls);
         let executor = |index| {
-            let called: Option<&Called> = methods.all.get(index);
+            let called: Option<&MethodRef> = methods.all.get(index);
             let limit = called.and_then(|called| admission.limit_of(called.service.name, called.method));
             if is_narrow && limit.is_none() {
                 return common.clone();
@@ -135,13 +135,13 @@ impl Handlers {
     }
 
     #[inline]
-    pub(in crate::server) fn slowness(&self, called: Called) -> Option<&Slowness> {
+    pub(in crate::server) fn slowness(&self, called: MethodRef) -> Option<&Slowness> {
         self.slowness.get(called.index as usize)
     }
 
     /// Returns true if the next poll of this method belongs on the pool.
     #[inline]
-    pub(in crate::server) fn is_pooled(&self, called: Called) -> bool {
+    pub(in crate::server) fn is_pooled(&self, called: MethodRef) -> bool {
         self.pool.is_some() && self.slowness(called).is_none_or(Slowness::is_slow)
     }
 
@@ -154,7 +154,7 @@ impl Handlers {
 
     /// The accounts of a method at a site, as this thread sees it.
     #[inline]
-    pub(in crate::server) fn executor(&self, site: Site, called: Called) -> Arc<Executor> {
+    pub(in crate::server) fn executor(&self, site: Site, called: MethodRef) -> Arc<Executor> {
         match (site, &self.pool, &self.hosts) {
             (Site::Pool, Some((_, executors)), _) => executors[called.index as usize].clone(),
             (Site::Host, _, Some((_, executor))) => executor.clone(),

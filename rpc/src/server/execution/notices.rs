@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::Mutex;
 
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::service::MethodId;
 
 const PAUSE: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ pub(in crate::server) struct Notices(Mutex<HashMap<(&'static str, MethodId), Las
 
 impl Notices {
     /// Whether to warn now. If so, returns how many warnings were left out.
-    pub(in crate::server) fn due(&self, called: Called) -> Option<u64> {
+    pub(in crate::server) fn due(&self, called: MethodRef) -> Option<u64> {
         let now = Instant::now();
         let mut all = self.0.lock();
         let key = (called.service.name, called.method);

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::watchdog;
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 use crate::service::ReplyFuture;
@@ -20,7 +20,7 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
 #[inline(always)]
 pub(in crate::server) fn guard_handler(
     server: &ServerInner,
-    called: &Called,
+    called: &MethodRef,
     is_watched: bool,
     poll: impl FnOnce(),
 ) -> Result<(), Status> {
@@ -35,7 +35,7 @@ pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
 }
 
 #[cold]
-fn panicked(server: &ServerInner, handler: Option<Called>, panic: &(dyn Any + Send)) -> Status {
+fn panicked(server: &ServerInner, handler: Option<MethodRef>, panic: &(dyn Any + Send)) -> Status {
     count(&server.counters.panicked);
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     let text = text.unwrap_or("no text");

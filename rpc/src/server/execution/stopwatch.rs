@@ -9,7 +9,7 @@ use ucrpc_transport::__private::os::{self, Clock};
 use super::handlers::Site;
 use super::slowness::Slowness;
 use crate::load::{HandlerLoad, with_load};
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 
@@ -58,13 +58,13 @@ impl Stopwatch {
 
     /// Ends a poll of a handler. Returns the time to charge to its call, which is zero for most quick polls, and right on average.
     #[inline]
-    pub(in crate::server) fn stop(self, server: &ServerInner, called: Called, site: Site) -> Duration {
+    pub(in crate::server) fn stop(self, server: &ServerInner, called: MethodRef, site: Site) -> Duration {
         self.nanos().map_or(Duration::ZERO, |nanos| account(&self.began, nanos, server, called, site))
     }
 }
 
 #[inline(never)]
-fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: Called, site: Site) -> Duration {
+fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: MethodRef, site: Site) -> Duration {
     if let Some(slowness) = server.handlers.slowness(called) {
         let messages = with_load(HandlerLoad::take_messages);
         if !slowness.stays_empty(nanos) {
@@ -79,7 +79,7 @@ fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: Called, s
 
 /// Counts a poll that may change where its method runs.
 #[inline(never)]
-fn judge(slowness: &Slowness, called: Called, began: &Timespec, nanos: u64, messages: u32) {
+fn judge(slowness: &Slowness, called: MethodRef, began: &Timespec, nanos: u64, messages: u32) {
     if with_load(|load| load.has_blocked_since(*began)) && slowness.pin() {
         log!(debug, method = %called, "a handler has used a blocking function, so its method stays on the pool");
     }
@@ -89,7 +89,7 @@ fn judge(slowness: &Slowness, called: Called, began: &Timespec, nanos: u64, mess
 
 /// Reports the `time` of several polls, of which the last has `held` its thread for so long.
 #[cold]
-fn report(time: Duration, held: Duration, server: &ServerInner, called: Called, site: Site) {
+fn report(time: Duration, held: Duration, server: &ServerInner, called: MethodRef, site: Site) {
     server.handlers.executor(site, called).add_work(time);
     if site == Site::Pool {
         return;

@@ -14,7 +14,7 @@ use ucrpc_transport::{__private::Mutex, Dispatcher};
 
 use super::workers::STUCK_AFTER;
 use crate::place::{Shared, of_this_process};
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::service::{MethodId, ServiceDescriptor};
 
 /// The time between two looks.
@@ -45,7 +45,7 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
 
 /// Runs a poll of a handler, which must not unwind. Without a method, it is never reported.
 #[inline(always)]
-pub(in crate::server) fn watch<R>(called: Option<&Called>, poll: impl FnOnce() -> R) -> R {
+pub(in crate::server) fn watch<R>(called: Option<&MethodRef>, poll: impl FnOnce() -> R) -> R {
     let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
     store(called.map_or(0, |called| address(called.service) | u64::from(called.method.0) << ADDRESS_BITS));
     let result = poll();
@@ -167,7 +167,8 @@ fn run(watchdog: &Mutex<Watchdog>) {
 
 fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceDescriptor>) {
     let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
-    let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method, index: 0 }));
+    let method =
+        services.get(&service).map(|&service| tracing::field::display(MethodRef { service, method, index: 0 }));
     let text = match thread.is_worker {
         true => {
             "a handler is stuck on a worker: if its method has its share of `max_workers`, further calls of it wait"

@@ -29,7 +29,7 @@ pub(in crate::server) use self::queue::Usage;
 use self::queue::{Done, Queue, Step};
 pub(in crate::server) use self::saturation::Due;
 use self::sleepers::Threads;
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 
 /// The name of the threads.
 pub(in crate::server) const NAME: &str = "ucrpc-worker";
@@ -71,7 +71,7 @@ impl Workers {
     /// whoever awaits the task, and the future's destructor must not panic.
     pub(in crate::server) fn spawn<T: Send + 'static>(
         &self,
-        called: Option<Called>,
+        called: Option<MethodRef>,
         stage: Stage,
         due: Option<Due>,
         future: impl Future<Output = T> + Send + 'static,

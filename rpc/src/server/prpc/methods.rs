@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 
 use crate::call::{Binding, Peer};
 use crate::server::dispatch::Method;
-use crate::server::method_id::Called;
+use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 use crate::wire::plain::{Names, split_names};
@@ -116,7 +116,7 @@ impl MethodCache {
 }
 
 /// The descriptor's copy of these names, unless they are an alias.
-fn as_declared(called: Called, service: &str, method: &str) -> Option<Names<'static>> {
+fn as_declared(called: MethodRef, service: &str, method: &str) -> Option<Names<'static>> {
     let service = [called.service.name, called.service.bare_name()].into_iter().find(|name| *name == service)?;
     let method = called.declared().filter(|declared| declared.name == method)?;
     Some([service.as_bytes(), method.name.as_bytes()])

@@ -13,7 +13,7 @@ mod codec;
 mod origin;
 pub mod rails;
 
-pub use self::origin::Whereabouts;
+pub use self::origin::Origin;
 pub(crate) use codec::with_mac;
 pub use codec::{decode, encode};
 

@@ -70,12 +70,12 @@ pub fn recycle<T: ?Sized>(value: Pin<Box<T>>) {
     });
 }
 
-/// How many values [`recycle`] or a [`Spares`] keeps: about 1 MiB at most, if they are small boxes or buffers of small messages.
+/// How many values [`recycle`] or a [`FreeList`] keeps: about 1 MiB at most, if they are small boxes or buffers of small messages.
 const SPARES: usize = 128;
 
 /// Unused values, which keep the memory that they own. For a `thread_local!`.
 #[derive(Debug, Default)]
-pub struct Spares<T>(Stack<T>);
+pub struct FreeList<T>(Stack<T>);
 
 #[derive(Default)]
 struct Stack<T> {
@@ -90,7 +90,7 @@ impl<T> fmt::Debug for Stack<T> {
     }
 }
 
-impl<T> Spares<T> {
+impl<T> FreeList<T> {
     /// An empty list.
     #[must_use]
     pub const fn new() -> Self {

@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::idle::SpinBackoff;
 
 /// The most that a budget grows by. Beyond this, a wake-up is a small part of the transfer's time.
-pub(crate) const MAX_OVERTIME: Duration = Duration::from_micros(100);
+pub(crate) const MAX_EXTENSION: Duration = Duration::from_micros(100);
 
-/// What a card of 100 Gb/s moves. A quicker one ends the wait earlier, and with a much slower one overtime becomes rare.
+/// What a card of 100 Gb/s moves. A quicker one ends the wait earlier, and with a much slower one an extended spin becomes rare.
 const BYTES_PER_US: usize = 12_500;
 
 /// What becomes of a wait that has used up its budget.
@@ -25,14 +25,14 @@ pub(crate) enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Overtime {
+pub(crate) struct ExtendedSpin {
     /// What the current wait has got.
     granted: Option<Duration>,
-    /// Overtime has pauses of its own.
+    /// The extended spin has pauses of its own.
     backoff: SpinBackoff,
 }
 
-impl Overtime {
+impl ExtendedSpin {
     /// Judges a wait that has spun for `waited`, which is at least its `budget`. `new_bytes` returns the bytes in flight that no
     /// earlier wait has asked for.
     #[cold]
@@ -44,10 +44,10 @@ impl Overtime {
                 if wire_time.is_zero() || budget.is_zero() {
                     return Verdict::Miss;
                 }
-                if wire_time >= budget + MAX_OVERTIME || !self.backoff.allows() {
+                if wire_time >= budget + MAX_EXTENSION || !self.backoff.allows() {
                     return Verdict::Excused;
                 }
-                *self.granted.insert(wire_time.min(MAX_OVERTIME))
+                *self.granted.insert(wire_time.min(MAX_EXTENSION))
             }
         };
         if waited < budget + granted {
@@ -59,7 +59,7 @@ impl Overtime {
         Verdict::Excused
     }
 
-    /// Returns true if the current wait is in overtime.
+    /// Returns true if the current wait spins beyond its budget.
     #[inline]
     pub(crate) fn is_granted(&self) -> bool {
         self.granted.is_some()
@@ -88,8 +88,8 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// How many microseconds a wait that finds nothing spins for, and how it ends.
-    fn wait(overtime: &mut Overtime, mut bytes: usize) -> (u64, Verdict) {
-        let judge = |us| (us, overtime.judge(Duration::from_micros(us), BUDGET, || std::mem::take(&mut bytes)));
+    fn wait(extended_spin: &mut ExtendedSpin, mut bytes: usize) -> (u64, Verdict) {
+        let judge = |us| (us, extended_spin.judge(Duration::from_micros(us), BUDGET, || std::mem::take(&mut bytes)));
         (50..).map(judge).find(|(_, verdict)| *verdict != Verdict::Spin).unwrap()
     }
 
@@ -97,21 +97,22 @@ mod tests {
     fn the_budget_grows_by_the_wire_time_unless_the_transfer_would_outlast_the_limit() {
         use Verdict::{Excused, Miss};
 
-        let waits = [0, 64, 256 << 10, MIB, 3 * MIB / 2, 2 * MIB].map(|bytes| wait(&mut Overtime::default(), bytes));
+        let waits =
+            [0, 64, 256 << 10, MIB, 3 * MIB / 2, 2 * MIB].map(|bytes| wait(&mut ExtendedSpin::default(), bytes));
         assert_eq!(waits, [(50, Miss), (50, Miss), (70, Excused), (133, Excused), (150, Excused), (50, Excused)]);
-        assert_eq!(Overtime::default().judge(BUDGET, Duration::ZERO, || MIB), Miss);
+        assert_eq!(ExtendedSpin::default().judge(BUDGET, Duration::ZERO, || MIB), Miss);
     }
 
     #[test]
     fn overtime_becomes_rare_on_a_slow_card_and_comes_back_when_it_pays() {
-        let mut overtime = Overtime::default();
-        let waits: Vec<_> = (0..10_000).map(|_| wait(&mut overtime, MIB)).collect();
+        let mut extended_spin = ExtendedSpin::default();
+        let waits: Vec<_> = (0..10_000).map(|_| wait(&mut extended_spin, MIB)).collect();
         assert!(waits.iter().all(|(_, verdict)| *verdict == Verdict::Excused));
         assert!(waits.iter().filter(|(us, _)| *us > 50).count() < 25);
 
         let pays = |_: &u32| {
-            let spins = overtime.judge(BUDGET, BUDGET, || MIB) == Verdict::Spin;
-            overtime.found_work();
+            let spins = extended_spin.judge(BUDGET, BUDGET, || MIB) == Verdict::Spin;
+            extended_spin.found_work();
             spins
         };
         assert!((0..2024).filter(pays).count() >= 1000);

@@ -64,7 +64,7 @@ impl SpinPolicy {
     }
 }
 
-/// Applies the policy with pauses that begin short. It serves `overtime.rs`, and the waits of one of Python's threads,
+/// Applies the policy with pauses that begin short. It serves `extended_spin.rs`, and the waits of one of Python's threads,
 /// whose peer may need the same core or the GIL.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SpinBackoff {

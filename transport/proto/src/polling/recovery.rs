@@ -16,7 +16,7 @@ mod tests;
 use std::time::{Duration, Instant};
 
 use super::{
-    extended_spin::{Overtime, Verdict},
+    extended_spin::{ExtendedSpin, Verdict},
     idle::FIRST_PAUSE,
 };
 
@@ -53,7 +53,7 @@ struct Trial {
 /// Decides about the waits of one loop that have used up their budget.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    overtime: Overtime,
+    extended_spin: ExtendedSpin,
     last: Option<Late>,
     /// The current trial, or the last one.
     trial: Option<Trial>,
@@ -63,7 +63,7 @@ pub(crate) struct Recovery {
 }
 
 impl Recovery {
-    /// Judges a wait as [`Overtime::judge`] does, unless it belongs to a trial.
+    /// Judges a wait as [`ExtendedSpin::judge`] does, unless it belongs to a trial.
     #[cold]
     pub(crate) fn judge(
         &mut self,
@@ -74,7 +74,7 @@ impl Recovery {
     ) -> Verdict {
         let verdict = match self.suspended.take() {
             Some(verdict) => verdict,
-            None => match self.overtime.judge(waited, budget, new_bytes) {
+            None => match self.extended_spin.judge(waited, budget, new_bytes) {
                 Verdict::Spin => return Verdict::Spin,
                 verdict => {
                     self.on_late(now, budget);
@@ -117,13 +117,13 @@ impl Recovery {
     /// Returns true if the current wait spins beyond its budget.
     #[inline]
     pub(crate) fn is_extended(&self) -> bool {
-        self.overtime.is_granted() || self.suspended.is_some()
+        self.extended_spin.is_granted() || self.suspended.is_some()
     }
 
     /// Notes that work has ended the current wait.
     #[inline]
     pub(crate) fn found_work(&mut self) {
-        self.overtime.found_work();
+        self.extended_spin.found_work();
         self.suspended = None;
         self.timely = self.timely.saturating_add(1);
     }
@@ -131,7 +131,7 @@ impl Recovery {
     /// Ends the current wait without judging it.
     #[inline]
     pub(crate) fn end(&mut self) {
-        self.overtime.end();
+        self.extended_spin.end();
         self.suspended = None;
     }
 }

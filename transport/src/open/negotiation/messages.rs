@@ -34,7 +34,7 @@ impl Negotiation {
         {
             *reason = negotiate::to_wire(shortage);
         }
-        let bytes = self.with_whereabouts(&hello, hello::encode(&Message::ClientHello(hello.clone())));
+        let bytes = self.with_origin(&hello, hello::encode(&Message::ClientHello(hello.clone())));
         self.hello = self.with_opening_id(cx, bytes)?;
         self.socket.outbox.extend_from_slice(&self.hello);
         self.silent_at = cx.core.config.answer_timeout.map(|after| cx.io.after(after));
@@ -124,7 +124,7 @@ impl Negotiation {
                 self.without_ucx(cx, &challenged, negotiate::from_wire(fallback.code, &fallback.text))
             }
             // The client sends READY after our PROVED has arrived, so its PROVE must have come first.
-            (Accept, S::Proving(proving), M::Ready(Ready)) if proving.has_prove => Ok(proving.open(false)),
+            (Accept, S::Validating(validating), M::Ready(Ready)) if validating.has_prove => Ok(validating.open(false)),
             (Dial, S::Greeting, M::ShmInvite(name)) => self.on_invite(cx, ShmInvite(name)),
             (Dial, S::Greeting, M::Challenge(challenge)) => self.on_challenge(cx, &challenge, bytes),
             (Dial, S::Greeting, M::Accept(accept)) => self.on_accept(cx, None, &accept, bytes),
@@ -134,14 +134,16 @@ impl Negotiation {
                 // These may end the opening, which must then release what the stage holds.
                 self.stage = stage;
                 match (cx.setup.role, &self.stage, message) {
-                    (_, &S::Proving(proving), M::Fallback(fallback)) => self.on_fallback(cx, proving.terms, &fallback),
-                    (Accept, S::Proving(_), M::Ping(id)) => {
+                    (_, &S::Validating(validating), M::Fallback(fallback)) => {
+                        self.on_fallback(cx, validating.terms, &fallback)
+                    }
+                    (Accept, S::Validating(_), M::Ping(id)) => {
                         answer_ping(&mut self.socket.outbox, id)?;
                         self.socket.write().map(|()| Next::Wait)
                     }
-                    (Dial, &S::Proving(mut proving), M::Pong(_)) => {
-                        proving.silence.iter_mut().for_each(|silence| silence.on_pong(Instant::now()));
-                        self.judge_silence(cx, proving)
+                    (Dial, &S::Validating(mut validating), M::Pong(_)) => {
+                        validating.silence.iter_mut().for_each(|silence| silence.on_pong(Instant::now()));
+                        self.judge_silence(cx, validating)
                     }
                     // Only frames may follow this side's Fallback.
                     (Accept, S::FallingBack { .. }, M::Ping(_)) | (Dial, S::FallingBack { .. }, M::Pong(_)) => {
@@ -168,7 +170,9 @@ impl Negotiation {
         match &self.stage {
             Stage::Greeting => self.silent_at,
             Stage::Starting(starting) => starting.until,
-            Stage::Proving(proving) => proving.silence?.next_deadline().into_iter().chain(proving.until).min(),
+            Stage::Validating(validating) => {
+                validating.silence?.next_deadline().into_iter().chain(validating.until).min()
+            }
             Stage::Rails(rails) => rails.next_deadline(),
             _ => None,
         }
@@ -179,7 +183,7 @@ impl Negotiation {
         match self.stage {
             Stage::Starting(_) => self.ask_for_worker(cx),
             Stage::Rails(_) => self.on_rails(cx, Event::Poll),
-            Stage::Proving(proving) if is_due => self.judge_silence(cx, proving),
+            Stage::Validating(validating) if is_due => self.judge_silence(cx, validating),
             Stage::Greeting if is_due => {
                 self.silent_at = None;
                 match cx.setup.role {

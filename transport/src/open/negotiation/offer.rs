@@ -15,7 +15,7 @@
 
 use std::task::Poll;
 
-use super::{Challenged, Negotiation, Next, Owed, Proving, Shown, Stage, Starting, chooses_rails, is_tcp_first};
+use super::{Challenged, Negotiation, Next, Owed, Shown, Stage, Starting, Validating, chooses_rails, is_tcp_first};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     config::Lanes,
@@ -124,7 +124,7 @@ impl Negotiation {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
             Poll::Pending if is_late => Err(FallbackReason::still_starting()),
             Poll::Pending => {
-                cx.io.end_proof(cx.core.key);
+                cx.io.end_validation(cx.core.key);
                 return Ok(Next::Wait);
             }
         };
@@ -171,8 +171,14 @@ impl Negotiation {
     ) -> Result<Next> {
         cx.setup.engine = Some(ep.worker());
         let terms = challenged.terms;
-        self.stage =
-            Stage::Proving(Proving { ep, terms, started: cx.io.now, silence: None, until: None, has_prove: false });
+        self.stage = Stage::Validating(Validating {
+            ep,
+            terms,
+            started: cx.io.now,
+            silence: None,
+            until: None,
+            has_prove: false,
+        });
         let accept = self.local(cx).accept_ucx(ours, number, cx.core.key.index, cx.core.key.generation);
         self.socket.say_bytes(&challenged.transcript.seal(&Message::Accept(accept))).map(|()| Next::Wait)
     }

@@ -8,7 +8,7 @@ use crate::{
     FallbackReason,
     open::setup::Cx,
     proto::{
-        hello::{ClientHello, Want, Whereabouts},
+        hello::{ClientHello, Origin, Want},
         negotiate::Policy,
     },
     ucx::network_namespace,
@@ -18,16 +18,16 @@ const REASON: &str =
     "rdma would bypass the proxy on a loopback address: to allow that, set UCRPC_BYPASS_PROXY=yes on both sides";
 
 impl Negotiation {
-    fn whereabouts(&self) -> Option<Whereabouts> {
+    fn origin(&self) -> Option<Origin> {
         let is_loopback = self.socket.stream.addresses().0?.ip().to_canonical().is_loopback();
         let may_bypass = || std::env::var_os("UCRPC_BYPASS_PROXY").is_some_and(|value| value == "yes");
-        Some(Whereabouts { namespace: network_namespace()?, expects_neighbour: is_loopback && !may_bypass() })
+        Some(Origin { namespace: network_namespace()?, expects_neighbour: is_loopback && !may_bypass() })
     }
 
-    /// Adds this side's whereabouts to the `bytes` of a hello that offers UCX.
-    pub(super) fn with_whereabouts(&self, hello: &ClientHello, bytes: Vec<u8>) -> Vec<u8> {
+    /// Adds this side's origin to the `bytes` of a hello that offers UCX.
+    pub(super) fn with_origin(&self, hello: &ClientHello, bytes: Vec<u8>) -> Vec<u8> {
         let is_needed = hello.want == Want::Auto && hello.offer.is_some();
-        match is_needed.then(|| self.whereabouts()).flatten() {
+        match is_needed.then(|| self.origin()).flatten() {
             Some(ours) => ours.append_to(bytes),
             None => bytes,
         }
@@ -35,8 +35,8 @@ impl Negotiation {
 
     /// Fails if the client that has sent the `hello` must stay on this socket.
     pub(super) fn check_for_proxy(&self, cx: &Cx<'_>, hello: &[u8]) -> Result<(), FallbackReason> {
-        let theirs = Whereabouts::of(hello).filter(|_| cx.setup.policy == Policy::Auto);
-        let has_proxy = theirs.is_some_and(|theirs| self.whereabouts().is_some_and(|ours| ours.has_proxy_to(theirs)));
+        let theirs = Origin::of(hello).filter(|_| cx.setup.policy == Policy::Auto);
+        let has_proxy = theirs.is_some_and(|theirs| self.origin().is_some_and(|ours| ours.has_proxy_to(theirs)));
         if has_proxy { Err(FallbackReason::Disabled(REASON.into())) } else { Ok(()) }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Negotiation, Next, Proving, Stage};
+use super::{Negotiation, Next, Stage, Validating};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     link::{io::Io, ucx},
@@ -23,7 +23,7 @@ use crate::{
     ucx::EndpointId,
 };
 
-impl Proving {
+impl Validating {
     /// `is_ready_due` says that data has overtaken the client's READY.
     pub(super) fn open(self, is_ready_due: bool) -> Next {
         Next::Ucx { ep: self.ep, terms: self.terms, is_ready_due }
@@ -44,33 +44,35 @@ impl Negotiation {
         let config = &cx.core.config;
         let silence = Some(Silence::new(config.handshake_timeouts(), Instant::now()));
         let until = last_call(cx).map(|at| at.max(cx.io.after(config.prove_timeout)));
-        self.send_proof(cx, Proving { ep, terms, started: cx.io.now, silence, until, has_prove: false }, Kind::Prove)
+        self.send_proof(cx, Validating { ep, terms, started: cx.io.now, silence, until, has_prove: false }, Kind::Prove)
     }
 
-    fn send_proof(&mut self, cx: &mut Cx<'_>, proving: Proving, kind: Kind) -> Result<Next> {
-        self.stage = Stage::Proving(proving);
-        proving.send(cx.io, kind).map_or_else(|error| self.on_ucx_failed(cx, &error), |()| Ok(Next::Wait))
+    fn send_proof(&mut self, cx: &mut Cx<'_>, validating: Validating, kind: Kind) -> Result<Next> {
+        self.stage = Stage::Validating(validating);
+        validating.send(cx.io, kind).map_or_else(|error| self.on_ucx_failed(cx, &error), |()| Ok(Next::Wait))
     }
 
     /// Handles a message that arrived over UCX.
     pub(crate) fn on_proof(&mut self, cx: &mut Cx<'_>, kind: Kind) -> Result<Next> {
-        let Stage::Proving(proving) = self.stage else { return self.on_rails(cx, Event::Frame) };
+        let Stage::Validating(validating) = self.stage else { return self.on_rails(cx, Event::Frame) };
         match (cx.setup.role, kind) {
-            (Role::Accept, Kind::Prove) => self.send_proof(cx, Proving { has_prove: true, ..proving }, Kind::Proved),
-            (Role::Dial, Kind::Proved) => self.socket.say(&Message::Ready(Ready)).map(|()| proving.open(false)),
-            (Role::Accept, kind) if kind != Kind::Proved => Ok(proving.open(true)),
+            (Role::Accept, Kind::Prove) => {
+                self.send_proof(cx, Validating { has_prove: true, ..validating }, Kind::Proved)
+            }
+            (Role::Dial, Kind::Proved) => self.socket.say(&Message::Ready(Ready)).map(|()| validating.open(false)),
+            (Role::Accept, kind) if kind != Kind::Proved => Ok(validating.open(true)),
             (_, kind) => Err(Error::new(ErrorKind::Protocol, format!("unexpected {kind:?} message in the handshake"))),
         }
     }
 
     /// Gives UCX up if the server runs and its PROVED does not come, or if the opening cannot wait any longer.
-    pub(super) fn judge_silence(&mut self, cx: &mut Cx<'_>, mut proving: Proving) -> Result<Next> {
-        let Some(silence) = &mut proving.silence else { return Ok(Next::Wait) };
+    pub(super) fn judge_silence(&mut self, cx: &mut Cx<'_>, mut validating: Validating) -> Result<Next> {
+        let Some(silence) = &mut validating.silence else { return Ok(Next::Wait) };
         let verdict = silence.poll(cx.io.now);
         let is_evidence = silence.is_evidence();
-        self.stage = Stage::Proving(proving);
+        self.stage = Stage::Validating(validating);
 
-        let has_time = proving.until.is_none_or(|until| cx.io.now < until);
+        let has_time = validating.until.is_none_or(|until| cx.io.now < until);
         match verdict {
             Verdict::Wait if has_time => return Ok(Next::Wait),
             Verdict::Ask if has_time => return self.socket.say(&PING).map(|()| Next::Wait),
@@ -78,22 +80,22 @@ impl Negotiation {
             _ => cx.setup.route.shortfall = Some(Shortfall::Busy),
         }
 
-        let waited = cx.io.now.saturating_duration_since(proving.started).as_millis() as u64;
-        self.give_up_ucx(cx, proving.terms, FallbackReason::ProofTimedOut(waited))
+        let waited = cx.io.now.saturating_duration_since(validating.started).as_millis() as u64;
+        self.give_up_ucx(cx, validating.terms, FallbackReason::ProofTimedOut(waited))
     }
 
     /// The UCX worker that the peer knows was retired. Over shared memory, nothing may arrive there any more.
     pub(crate) fn on_retired(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         match (cx.setup.role, &self.stage) {
-            (Role::Dial, Stage::Shown(_) | Stage::Proving(_)) => {
+            (Role::Dial, Stage::Shown(_) | Stage::Validating(_)) => {
                 cx.setup.engine = None;
                 // The next worker counts its endpoints separately.
                 cx.setup.least_endpoint = None;
                 Ok(Next::DialAgain)
             }
-            (Role::Accept, &Stage::Proving(proving)) if cx.io.may_be_over_memory(proving.ep) => {
+            (Role::Accept, &Stage::Validating(validating)) if cx.io.may_be_over_memory(validating.ep) => {
                 let text = "the ucx worker was replaced meanwhile: connect again";
-                self.give_up_ucx(cx, proving.terms, FallbackReason::Failed(text.into()))
+                self.give_up_ucx(cx, validating.terms, FallbackReason::Failed(text.into()))
             }
             _ => Ok(Next::Wait),
         }
@@ -101,8 +103,8 @@ impl Negotiation {
 
     /// Handles a broken endpoint, or a PROVE or PROVED that can't be sent.
     pub(crate) fn on_ucx_failed(&mut self, cx: &mut Cx<'_>, error: &Error) -> Result<Next> {
-        let Stage::Proving(proving) = self.stage else { return self.on_rails(cx, Event::EndpointFailed(error)) };
-        self.give_up_ucx(cx, proving.terms, unusable(error))
+        let Stage::Validating(validating) = self.stage else { return self.on_rails(cx, Event::EndpointFailed(error)) };
+        self.give_up_ucx(cx, validating.terms, unusable(error))
     }
 
     /// The peer has given UCX up during the proof.

@@ -92,7 +92,7 @@ impl Opening {
             (State::Sharing(_), _) | (_, Some(Stage::Invited(_) | Stage::Sharing(_))) => "setting up shared memory",
             (State::StartingCm, _) | (_, Some(Stage::Starting(_))) => "starting ucx",
             (_, Some(Stage::Challenged(_) | Stage::Shown(_))) => "waiting for the peer to start ucx",
-            (_, Some(Stage::Proving(_) | Stage::FallingBack { .. })) => "testing the path over ucx",
+            (_, Some(Stage::Validating(_) | Stage::FallingBack { .. })) => "testing the path over ucx",
             (_, Some(Stage::Rails(_))) => "looking for an rdma path that works",
             (_, Some(Stage::Demanded(_))) => "waiting for the client to prove the cluster key",
             (_, Some(Stage::Greeting)) if self.setup.role == Role::Accept => "waiting for the client's first message",

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use super::{
     event::{Arrival, Event, Outcome, unexpected},
     prepare::{Preparing, Surveying},
-    validator::Prover,
+    validator::PathValidator,
 };
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     error::FallbackReasonExt,
     link::ucx::pairing::NoEndpoint,
     lock::Mutex,
-    log_rate_limit::is_news,
+    log_rate_limit::should_log,
     memory::per_process::PerProcess,
     open::{
         endpoint::{close_endpoint, connect, last_call, on_address_sent, unusable},
@@ -76,8 +76,8 @@ enum State {
     /// It has sent its worker's address, and waits for the server's.
     Shown(UcxInfo),
     /// It waits for the payload that it has `sent` to come back.
-    Proving {
-        prover: Prover,
+    Validating {
+        validator: PathValidator,
         sent: Bytes,
         silence: Silence,
     },
@@ -136,7 +136,7 @@ impl Client {
 
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
         match &self.state {
-            State::Proving { prover, .. } => Some(prover.ep),
+            State::Validating { validator, .. } => Some(validator.ep),
             State::Leaving(_, ep) => *ep,
             _ => None,
         }
@@ -146,7 +146,7 @@ impl Client {
         let own = match &self.state {
             State::Surveying(surveying) => Some(surveying.until),
             State::Preparing(preparing) => Some(preparing.until),
-            State::Proving { silence, .. } => silence.next_deadline(),
+            State::Validating { silence, .. } => silence.next_deadline(),
             State::Listed(..) | State::Shown(_) => None,
             State::Leaving(..) => return None,
         };
@@ -175,11 +175,11 @@ impl Client {
     }
 
     fn poll(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
-        if let State::Proving { prover, silence, .. } = &mut self.state {
+        if let State::Validating { validator, silence, .. } = &mut self.state {
             match silence.poll(cx.io.now) {
                 Verdict::Wait => {}
                 Verdict::Ask => out.extend(hello::encode(&PING)),
-                Verdict::Lost => return Err(Setback::Fault(Fault::Lost(prover.step))),
+                Verdict::Lost => return Err(Setback::Fault(Fault::Lost(validator.step))),
                 Verdict::Excused => return Err(Setback::Final(FallbackReason::too_busy())),
             }
         }
@@ -200,7 +200,7 @@ impl Client {
                 }
                 Poll::Pending => {}
             },
-            State::Listed(..) | State::Shown(_) | State::Proving { .. } => {}
+            State::Listed(..) | State::Shown(_) | State::Validating { .. } => {}
         }
         Ok(Outcome::Wait)
     }
@@ -224,14 +224,15 @@ impl Client {
                 Ok(Outcome::Tcp { terms: Terms::from(&accept), reason: reason.clone() })
             }
             (_, M::Other(Message::Pong(_))) => {
-                if let State::Proving { silence, .. } = &mut self.state {
+                if let State::Validating { silence, .. } = &mut self.state {
                     silence.on_pong(Instant::now());
                 }
                 Ok(Outcome::Wait)
             }
-            (State::Listed(..) | State::Shown(_) | State::Proving { .. }, M::Failed { attempt, obstacle, reason })
-                if attempt == self.attempts =>
-            {
+            (
+                State::Listed(..) | State::Shown(_) | State::Validating { .. },
+                M::Failed { attempt, obstacle, reason },
+            ) if attempt == self.attempts => {
                 Err(self.on_obstacle(obstacle, |rail| rail.server, negotiate::from_wire(reason.code, &reason.text)))
             }
             // The server sent these before it learned that this side had gone on.
@@ -289,10 +290,10 @@ impl Client {
 
         match connect(cx, theirs, accept.endpoint) {
             Ok(ep) => {
-                let prover = Prover::new(ep, Terms::from(accept), self.attempts);
-                let result = prover.send(cx.io, Bytes::new());
+                let validator = PathValidator::new(ep, Terms::from(accept), self.attempts);
+                let result = validator.send(cx.io, Bytes::new());
                 let silence = begin_wait(cx, self.shown_at);
-                self.state = State::Proving { prover, sent: Bytes::new(), silence };
+                self.state = State::Validating { validator, sent: Bytes::new(), silence };
                 result.map_err(|error| self.on_error(&error))?;
             }
             // Both sides have dialled each other at once, or one of them has given a connection up.
@@ -313,31 +314,31 @@ impl Client {
         probe: Probe,
         arrival: Arrival,
     ) -> Result<Outcome, Setback> {
-        let State::Proving { prover, sent, silence } = &mut self.state else { return Ok(Outcome::Wait) };
+        let State::Validating { validator, sent, silence } = &mut self.state else { return Ok(Outcome::Wait) };
         if silence.has_failed() {
             return Ok(Outcome::Wait);
         }
 
-        match prover.receive(cx.io, probe, arrival) {
+        match validator.receive(cx.io, probe, arrival) {
             Ok(Some(payload)) if payload == *sent => {}
             Ok(Some(_)) => return Err(Setback::Fault(Fault::Corrupt)),
             Ok(None) => return Ok(Outcome::Wait),
             Err(error) => return Err(self.on_error(&error)),
         }
 
-        let Some(step) = prover.step.next() else {
+        let Some(step) = validator.step.next() else {
             if let Some((_, search)) = &self.search {
                 search.note_success(&mut history(), cx.io.now);
                 cx.setup.route.grade = Some(search.current().grade());
                 cx.setup.route.shortfall = search.shortfall(&history(), cx.setup.route.grade, cx.io.now);
             }
             out.extend(hello::encode(&Message::Ready(Ready)));
-            return Ok(Outcome::Rdma { ep: prover.ep, terms: prover.terms, is_ready_due: false });
+            return Ok(Outcome::Rdma { ep: validator.ep, terms: validator.terms, is_ready_due: false });
         };
 
-        prover.step = step;
-        *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
-        let result = prover.send(cx.io, sent.clone());
+        validator.step = step;
+        *sent = validator.payload().map_err(|error| Setback::Final(unusable(&error)))?;
+        let result = validator.send(cx.io, sent.clone());
         *silence = begin_wait(cx, self.shown_at);
         result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
     }
@@ -365,8 +366,8 @@ impl Client {
         let is_hasty = config.paused_connect_timeout.is_none() && config.prove_timeout > config.connect_timeout / 2;
         match (&self.state, &self.search) {
             (_, Some((_, search))) if search.has_failed => Setback::Final(search.reason(&history(), cx.io.now)),
-            (State::Proving { prover, silence, .. }, _) if is_hasty && silence.is_evidence() => {
-                Setback::Fault(Fault::Lost(prover.step))
+            (State::Validating { validator, silence, .. }, _) if is_hasty && silence.is_evidence() => {
+                Setback::Fault(Fault::Lost(validator.step))
             }
             _ => Setback::Final(FallbackReason::too_busy()),
         }
@@ -389,14 +390,14 @@ impl Client {
                 if let Some(full) = worker.and_then(|id| cx.io.engine(id)?.worker.context().lack_of_queue_pairs()) {
                     return Err(Setback::NoWorker(|rail| rail.client, unusable(&full)));
                 }
-                let State::Proving { silence, .. } = &mut self.state else {
+                let State::Validating { silence, .. } = &mut self.state else {
                     return Err(Setback::Fault(Fault::Lost(Step::Short)));
                 };
                 silence.on_failure();
                 return self.poll(cx, out);
             }
             (Setback::NoWorker(end, reason), Some((_, search))) => {
-                if is_news(reason.to_string()) {
+                if should_log(reason.to_string()) {
                     log!(info, %reason, "an rdma path is passed over");
                 }
                 search.note_no_worker(end, reason);

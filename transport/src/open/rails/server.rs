@@ -5,7 +5,7 @@ use std::{sync::Arc, task::Poll, time::Instant};
 use super::{
     event::{Arrival, Event, Outcome, unexpected},
     prepare::{Preparing, Surveying},
-    validator::Prover,
+    validator::PathValidator,
 };
 use crate::{
     Error, FallbackReason, Result,
@@ -36,7 +36,7 @@ enum State {
     Preparing(Preparing, Response),
     /// It has this worker, and waits for a place for the proof.
     Queued(WorkerId, UcxInfo, Response),
-    Proving(Prover),
+    Validating(PathValidator),
     /// It has sent the last probe back, and waits for the client's verdict.
     Proved(EndpointId),
     /// It has said that no path will work, and waits for the client's Fallback.
@@ -64,7 +64,7 @@ impl Server {
 
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
         match self.state {
-            State::Proving(Prover { ep, .. }) | State::Proved(ep) => Some(ep),
+            State::Validating(PathValidator { ep, .. }) | State::Proved(ep) => Some(ep),
             _ => None,
         }
     }
@@ -120,7 +120,7 @@ impl Server {
                     self.state = State::Surveying(Surveying::begin(cx), theirs);
                 }
             }
-            (State::Idle | State::Proving(_) | State::Proved(_), M::Attempt(response, rails))
+            (State::Idle | State::Validating(_) | State::Proved(_), M::Attempt(response, rails))
                 if self.attempts < MAX_ATTEMPTS =>
             {
                 self.end_attempt(cx);
@@ -169,7 +169,7 @@ impl Server {
 
                 let accept = self.local.accept_ucx(ours.clone(), number, cx.core.key.index, cx.core.key.generation);
                 out.extend(self.transcript.seal(&Message::Accept(accept)));
-                self.state = State::Proving(Prover::new(ep, self.terms, self.attempts));
+                self.state = State::Validating(PathValidator::new(ep, self.terms, self.attempts));
                 allow_time(cx);
             }
             _ => {}
@@ -178,13 +178,13 @@ impl Server {
     }
 
     fn on_probe(&mut self, cx: &mut Cx<'_>, probe: Probe, arrival: Arrival) -> Result<()> {
-        let State::Proving(prover) = &mut self.state else { return Ok(()) };
-        let Some(payload) = prover.receive(cx.io, probe, arrival)? else { return Ok(()) };
-        prover.send(cx.io, payload)?;
+        let State::Validating(validator) = &mut self.state else { return Ok(()) };
+        let Some(payload) = validator.receive(cx.io, probe, arrival)? else { return Ok(()) };
+        validator.send(cx.io, payload)?;
 
-        match prover.step.next() {
-            Some(step) => prover.step = step,
-            None => self.state = State::Proved(prover.ep),
+        match validator.step.next() {
+            Some(step) => validator.step = step,
+            None => self.state = State::Proved(validator.ep),
         }
         allow_time(cx);
         Ok(())
@@ -202,7 +202,7 @@ impl Server {
 
     fn end_attempt(&mut self, cx: &mut Cx<'_>) {
         self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
-        cx.io.end_proof(cx.core.key);
+        cx.io.end_validation(cx.core.key);
         cx.setup.engine = None;
         self.state = State::Idle;
     }

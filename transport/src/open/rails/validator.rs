@@ -12,7 +12,7 @@ use crate::{
     ucx::{EndpointId, NO_TOKEN, Payload},
 };
 
-pub(super) struct Prover {
+pub(super) struct PathValidator {
     pub(super) ep: EndpointId,
     pub(super) terms: Terms,
     attempt: u8,
@@ -21,7 +21,7 @@ pub(super) struct Prover {
     is_fetching: bool,
 }
 
-impl Prover {
+impl PathValidator {
     pub(super) fn new(ep: EndpointId, terms: Terms, attempt: u8) -> Self {
         Self { ep, terms, attempt, step: Step::Short, is_fetching: false }
     }

@@ -153,8 +153,8 @@ fn records_with_almost_no_data_do_not_keep_the_reader() {
 
 #[test]
 fn only_the_two_ends_of_a_session_have_its_proofs() {
-    let proofs = |sides: [Side; 2]| sides.map(|(.., done)| [done.shm_client, done.shm_server, done.ucx]);
-    let ([client, server], [other, _]) = (proofs(pair(4096)), proofs(pair(4096)));
+    let validations = |sides: [Side; 2]| sides.map(|(.., done)| [done.shm_client, done.shm_server, done.ucx]);
+    let ([client, server], [other, _]) = (validations(pair(4096)), validations(pair(4096)));
     assert_eq!(client, server);
     assert_eq!(client.iter().chain(&other).collect::<std::collections::HashSet<_>>().len(), 6);
 }

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use super::{Calls, Errors, MethodLatency};
 use crate::Code;
-use crate::server::method_id::{Called, MethodTable};
+use crate::server::method_id::{MethodRef, MethodTable};
 use crate::server::metrics::histogram::Recorder;
 use crate::tunnel::latency::Tunnelled;
 
 pub(crate) struct Latencies {
-    /// By [`Called::index`].
+    /// By [`MethodRef::index`].
     methods: Vec<Arc<Calls>>,
     /// Methods that no service declares, such as those of a gateway. Callers choose their names.
     other: Arc<Calls>,
@@ -43,7 +43,7 @@ impl Latencies {
         now
     }
 
-    pub(in crate::server) fn record(&self, called: Called, took: Duration, error: Option<Code>) {
+    pub(in crate::server) fn record(&self, called: MethodRef, took: Duration, error: Option<Code>) {
         self.methods.get(called.index as usize).unwrap_or(&self.other).record(took, error);
     }
 

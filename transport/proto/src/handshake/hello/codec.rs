@@ -61,10 +61,10 @@ pub(super) mod field {
     /// u64.
     pub(crate) const PROCESS: u16 = 24;
     /// u64 the client's network namespace, u8 1 if the server must have the same.
-    pub(crate) const WHEREABOUTS: u16 = 25;
+    pub(crate) const ORIGIN: u16 = 25;
 
     /// The highest field type. 4 and 12 are reserved.
-    pub(crate) const LAST: u16 = WHEREABOUTS;
+    pub(crate) const LAST: u16 = ORIGIN;
 }
 
 /// Encodes `message`.

@@ -7,14 +7,14 @@ use super::{
 
 /// Where one side of a socket runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Whereabouts {
+pub struct Origin {
     /// Differs between hosts, and between the network namespaces of one host.
     pub namespace: u64,
     /// The socket's peer has a loopback address, and the user has not allowed RDMA to bypass a proxy there.
     pub expects_neighbour: bool,
 }
 
-impl Whereabouts {
+impl Origin {
     /// Returns true if a proxy is between the two sides. It may encrypt or check their bytes, which RDMA would bypass.
     pub fn has_proxy_to(self, peer: Self) -> bool {
         (self.expects_neighbour || peer.expects_neighbour) && self.namespace != peer.namespace
@@ -23,14 +23,13 @@ impl Whereabouts {
     /// Adds the field to an encoded hello.
     pub fn append_to(self, hello: Vec<u8>) -> Vec<u8> {
         let mut out = Writer(hello);
-        out.field(field::WHEREABOUTS, &[&self.namespace.to_le_bytes(), &[self.expects_neighbour.into()]]);
+        out.field(field::ORIGIN, &[&self.namespace.to_le_bytes(), &[self.expects_neighbour.into()]]);
         out.finish()
     }
 
     /// Reads the field of an encoded hello, if that has a valid one.
     pub fn of(hello: &[u8]) -> Option<Self> {
-        let [namespace @ .., flags] =
-            Fields::parse(hello.get(ENVELOPE..)?).ok()?.array::<9>(field::WHEREABOUTS).ok()?;
+        let [namespace @ .., flags] = Fields::parse(hello.get(ENVELOPE..)?).ok()?.array::<9>(field::ORIGIN).ok()?;
         Some(Self { namespace: u64::from_le_bytes(namespace), expects_neighbour: flags & 1 != 0 })
     }
 }
@@ -43,14 +42,14 @@ mod tests {
     #[test]
     fn either_side_may_see_the_proxy() {
         let plain = encode(&Message::Ready(Ready));
-        assert_eq!(Whereabouts::of(&plain), None);
+        assert_eq!(Origin::of(&plain), None);
 
         for (client, server, namespace, expected) in
             [(true, true, 1, false), (false, false, 2, false), (true, false, 2, true), (false, true, 2, true)]
         {
-            let hello = Whereabouts { namespace, expects_neighbour: client }.append_to(plain.clone());
-            let client = Whereabouts::of(&hello).expect("the field");
-            assert_eq!(Whereabouts { namespace: 1, expects_neighbour: server }.has_proxy_to(client), expected);
+            let hello = Origin { namespace, expects_neighbour: client }.append_to(plain.clone());
+            let client = Origin::of(&hello).expect("the field");
+            assert_eq!(Origin { namespace: 1, expects_neighbour: server }.has_proxy_to(client), expected);
         }
     }
 }

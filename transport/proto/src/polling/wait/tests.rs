@@ -1,7 +1,7 @@
 //! Runs waits in simulated time, against servers, cards and schedulers that are given or drawn.
 
 use super::*;
-use crate::polling::{extended_spin::MAX_OVERTIME, idle::MISSES, recovery::LONGEST_WAIT};
+use crate::polling::{extended_spin::MAX_EXTENSION, idle::MISSES, recovery::LONGEST_WAIT};
 
 const BUDGET: Duration = us(50);
 const MIB: usize = 1 << 20;
@@ -207,8 +207,8 @@ impl World {
 
     fn check_idle_turn(&mut self, waited: Duration, step: Step) {
         let Step::GiveBack { pause } = step else {
-            let overtime = if self.has_transfer { MAX_OVERTIME } else { Duration::ZERO };
-            let limit = if self.has_been_late { LONGEST_WAIT * BUDGET } else { BUDGET + overtime };
+            let extended_spin = if self.has_transfer { MAX_EXTENSION } else { Duration::ZERO };
+            let limit = if self.has_been_late { LONGEST_WAIT * BUDGET } else { BUDGET + extended_spin };
             return assert!(waited < limit, "it spins after {waited:?}");
         };
         assert!(waited >= BUDGET, "it gives up after {waited:?}");
