@@ -51,6 +51,7 @@ pub mod wire {
     pub use crate::wire::head::Head;
     pub use crate::wire::header::{FRAME_HEADER_LEN, PRPC_MAGIC, STRM_MAGIC};
     pub use crate::wire::meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
+    pub use crate::wire::record::{Record, put_key, records};
     pub use crate::wire::strm::{StreamFrameKind, StreamFrameMeta};
     pub use crate::wire::user_fields::UserFields;
 

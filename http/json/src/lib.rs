@@ -9,7 +9,6 @@
 mod dialect;
 mod error;
 mod read;
-mod records;
 mod schema;
 mod write;
 

@@ -1,11 +1,11 @@
 //! Reads a `google.protobuf.Any`.
 
 use prost::encoding::WireType;
+use ucrpc_rpc::__private::wire::Record;
 
 use super::{cursor::Token, faults::Fault, lookahead::Wanted, reader::Reader, scalar::string};
 use crate::{
     error::{Place, Step, short},
-    records::Record,
     schema::{Form, Message, pools::type_name},
 };
 

@@ -7,8 +7,7 @@
 use std::ops::Range;
 
 use prost::encoding::{WireType, encode_varint};
-
-use crate::records::{Record, put_key};
+use ucrpc_rpc::__private::wire::{Record, put_key};
 
 /// Content of at least this many bytes is parked. Moving less is cheaper than allocating, and its length takes at most two bytes.
 const PARKED_FROM: usize = 1024;

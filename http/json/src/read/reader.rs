@@ -5,6 +5,7 @@ use std::{borrow::Cow, fmt, ops::Range};
 use jiter::Peek;
 use prost::{Message as _, encoding::WireType};
 use prost_reflect::DynamicMessage;
+use ucrpc_rpc::__private::wire::Record;
 
 use super::{
     cursor::{Cursor, Token},
@@ -16,7 +17,6 @@ use super::{
 use crate::{
     dialect::Dialect,
     error::{Error, Place, Step, short},
-    records::Record,
     schema::{Field, Form, Kind, Message, Schema, pools::Others},
 };
 

@@ -3,10 +3,10 @@
 use std::ops::{Deref, Range};
 
 use prost::encoding::WireType;
+use ucrpc_rpc::__private::wire::Record;
 
 use crate::{
     error::{Error, Place},
-    records::Record,
     schema::{Field, Kind, Message},
 };
 

@@ -4,6 +4,7 @@ use core::fmt::NumBuffer;
 use std::{cmp::Reverse, ops::Range};
 
 use jiter::JsonFormat;
+use ucrpc_rpc::__private::wire::{Record, records};
 
 use super::{
     scalar::{integer, text},
@@ -11,7 +12,6 @@ use super::{
 };
 use crate::{
     error::{Error, Place, Step},
-    records::{Record, records},
     schema::{Field, Kind, Message},
 };
 

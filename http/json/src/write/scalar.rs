@@ -5,11 +5,11 @@ use std::collections::TryReserveError;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiter::{JsonFormat, JsonWriter};
+use ucrpc_rpc::__private::wire::Record;
 
 use crate::{
     dialect::Dialect,
     error::{Error, Place},
-    records::Record,
     schema::{Enum, Integer, Kind},
 };
 

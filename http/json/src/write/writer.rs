@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use jiter::{JsonFormat, JsonWriter};
+use ucrpc_rpc::__private::wire::{Record, records};
 
 use super::{index::Index, scalar::scalar};
 use crate::{
     dialect::Dialect,
     error::{Error, Place, Step},
-    records::{Record, records},
     schema::{Field, Form, Kind, Message, Schema, pools::Others},
 };
 

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use prost::encoding::{DecodeContext, WireType, decode_key, key_len};
 
 use crate::call::decode::decode_response_message;
+use crate::wire::record;
 use crate::{Code, Status};
 
 /// One value of a field.
@@ -24,13 +25,10 @@ struct Record<'a> {
 /// Returns the first record with its field's number, and the bytes behind it. `None` if they do not begin with a record.
 fn split_first(start: &[u8]) -> Option<(u32, Record<'_>, &[u8])> {
     let mut rest = start;
-    let (number, wire) = decode_key(&mut rest).ok()?;
-    let mut value = rest;
-    skip_field(wire, number, &mut rest, DecodeContext::default()).ok()?;
-    if wire == WireType::LengthDelimited {
-        decode_varint(&mut value).ok()?;
-    }
-    Some((number, Record { whole: &start[..start.len() - rest.len()], value_len: value.len() - rest.len() }, rest))
+    let record::Record { number, wire, bytes, .. } = record::Record::take(&mut rest)?;
+    let whole = &start[..start.len() - rest.len()];
+    let value_len = if wire == WireType::LengthDelimited { bytes.len() } else { whole.len() - key_len(number) };
+    Some((number, Record { whole, value_len }, rest))
 }
 
 /// The records of each field. `None` if the bytes are no message.

@@ -4,30 +4,33 @@ use prost::encoding::{DecodeContext, WireType, decode_varint, encode_varint, ski
 
 /// A value on the wire.
 #[derive(Clone, Copy)]
-pub(crate) struct Record<'a> {
-    pub(crate) number: u32,
-    pub(crate) wire: WireType,
+pub struct Record<'a> {
+    /// The number of the field.
+    pub number: u32,
+    /// How the value is encoded.
+    pub wire: WireType,
     /// The value of a varint, or of a fixed number of bytes.
-    pub(crate) bits: u64,
+    pub bits: u64,
     /// What follows a length, or the inside of a group.
-    pub(crate) bytes: &'a [u8],
+    pub bytes: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    pub(crate) fn new(number: u32, wire: WireType, bits: u64, bytes: &'a [u8]) -> Self {
+    /// A record with these fields.
+    pub fn new(number: u32, wire: WireType, bits: u64, bytes: &'a [u8]) -> Self {
         Self { number, wire, bits, bytes }
     }
 
     /// Takes a record from the front of `rest`. Returns `None` if it is corrupt.
     #[inline(always)]
-    pub(crate) fn take(rest: &mut &'a [u8]) -> Option<Self> {
+    pub fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let (number, wire) = take_key(rest)?;
         Self::take_value(number, wire, rest)
     }
 
     /// Takes a value that has no key, as in a packed list.
     #[inline(always)]
-    pub(crate) fn take_value(number: u32, wire: WireType, rest: &mut &'a [u8]) -> Option<Self> {
+    pub fn take_value(number: u32, wire: WireType, rest: &mut &'a [u8]) -> Option<Self> {
         let mut record = Self::new(number, wire, 0, &[]);
         let all = *rest;
         match wire {
@@ -49,18 +52,21 @@ impl<'a> Record<'a> {
         Some(record)
     }
 
-    pub(crate) fn is_zero(&self) -> bool {
+    /// Returns true if the value is the default of its wire type.
+    pub fn is_zero(&self) -> bool {
         self.bits == 0 && self.bytes.is_empty()
     }
 
+    /// Appends the key and the value to `out`.
     #[inline(always)]
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+    pub fn put(&self, out: &mut Vec<u8>) {
         put_key(self.number, self.wire, out);
         self.put_value(out);
     }
 
+    /// Appends the value without its key, as in a packed list.
     #[inline(always)]
-    pub(crate) fn put_value(&self, out: &mut Vec<u8>) {
+    pub fn put_value(&self, out: &mut Vec<u8>) {
         match self.wire {
             WireType::Varint => put_varint(self.bits, out),
             WireType::ThirtyTwoBit => out.extend_from_slice(&(self.bits as u32).to_le_bytes()),
@@ -110,8 +116,9 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     Some(value)
 }
 
+/// Appends the key of a record to `out`.
 #[inline]
-pub(crate) fn put_key(number: u32, wire: WireType, out: &mut Vec<u8>) {
+pub fn put_key(number: u32, wire: WireType, out: &mut Vec<u8>) {
     put_varint((number << 3 | wire as u32).into(), out);
 }
 
@@ -122,7 +129,7 @@ fn put_varint(value: u64, out: &mut Vec<u8>) {
 }
 
 /// The records in `rest`, up to the first one that is corrupt.
-pub(crate) fn records(mut rest: &[u8]) -> impl Iterator<Item = Record<'_>> {
+pub fn records(mut rest: &[u8]) -> impl Iterator<Item = Record<'_>> {
     // At the end, prost would allocate an error.
     std::iter::from_fn(move || if rest.is_empty() { None } else { Record::take(&mut rest) })
 }
