@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ucrpc::transport::__private::Locator;
 use ucrpc::{
     Address, Channel, Code, Dispatcher, DispatcherConfig, Metadata, Status,
     raw::{
@@ -43,7 +44,8 @@ pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
 
 /// A name without its login and its query, which may have a password or a token.
 pub(crate) fn without_secrets(name: &str) -> String {
-    let (scheme, rest) = name.split_at(name.find("://").filter(|at| !name[..*at].contains('@')).map_or(0, |at| at + 3));
+    let rest = Locator::split(name).filter(|it| !it.written_scheme.contains('@')).map_or(name, |it| it.rest);
+    let (scheme, rest) = name.split_at(name.len() - rest.len());
     // A password may have a `?`, and a query an `@`.
     if rest.split_once('?').is_some_and(|(_, query)| query.contains('@')) || rest.starts_with("serviceName=") {
         return format!("{scheme}***");

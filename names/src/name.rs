@@ -2,6 +2,7 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ucrpc_rpc::cluster::ResolveError;
+use ucrpc_transport::__private::Locator;
 use ureq::http::Uri;
 
 /// It has what brpc's flags `-nacos_address`, `-nacos_username` and `-nacos_password` have.
@@ -79,7 +80,8 @@ fn nacos_of_brpc(query: &str) -> Result<Option<(String, bool)>, ResolveError> {
     let Some(service) = service.filter(|_| !query.contains('/')) else { return Ok(None) };
     let text = format!("the name has no host: set {NACOS_ADDRESS}=host:8848, or write nacos://host:8848/name");
     let address = std::env::var(NACOS_ADDRESS).map_err(|_| ResolveError::new(text))?;
-    let (scheme, hosts) = address.trim().split_once("://").unwrap_or(("", address.trim()));
+    let (scheme, hosts) =
+        Locator::split(address.trim()).map_or(("", address.trim()), |it| (it.written_scheme, it.rest));
     let rest: Vec<_> = query.split('&').filter(|pair| !pair.starts_with("serviceName=")).collect();
     Ok(Some((format!("{}/{service}?{}", hosts.trim_end_matches('/'), rest.join("&")), scheme == "https")))
 }
@@ -87,8 +89,7 @@ fn nacos_of_brpc(query: &str) -> Result<Option<(String, bool)>, ResolveError> {
 impl Name {
     /// Returns `None` if the scheme is not one of this crate's.
     pub(crate) fn parse(name: &str) -> Result<Option<Self>, ResolveError> {
-        let (scheme, rest) = name.trim().split_once("://").unwrap_or_default();
-        let scheme = scheme.to_ascii_lowercase();
+        let (scheme, rest) = Locator::split(name.trim()).map_or_default(|it| (it.scheme(), it.rest));
         let (kind, has_tls) = match scheme.strip_suffix("+https").map_or((&*scheme, false), |plain| (plain, true)) {
             ("etcd", has_tls) => (Kind::Etcd, has_tls),
             ("consul", has_tls) => (Kind::Consul, has_tls),

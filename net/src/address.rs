@@ -5,6 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4, SocketAddrV6},
 };
 
+use ucrpc_transport::__private::Locator;
 use ucrpc_transport::{Address, HostPort};
 
 /// An address for [`TcpStream::connect`](crate::TcpStream::connect) and [`TcpListener::bind`](crate::TcpListener::bind):
@@ -55,7 +56,7 @@ impl ToSocketAddrs for str {
     }
 
     fn has_scheme(&self) -> bool {
-        self.contains("://")
+        Locator::split(self).is_some()
     }
 }
 

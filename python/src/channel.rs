@@ -3,9 +3,9 @@
 use std::{pin::pin, sync::Arc};
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
+use ucrpc::transport::__private::Locator;
 use ucrpc::{
-    Address, Bytes, ChannelBuilder, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Streaming,
-    raw::call::RawMessage,
+    Bytes, ChannelBuilder, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Streaming, raw::call::RawMessage,
 };
 
 use crate::{
@@ -24,9 +24,6 @@ use crate::{
     stream::Receiver,
     tls::Tls,
 };
-
-/// The schemes of single servers. All others name clusters.
-const SERVERS: [&str; 7] = ["auto", "ucx", "ucx+cm", "tcp", "unix", "shm", "mem"];
 
 /// The attributes of `ChannelSettings` in `_options.py`.
 #[derive(FromPyObject)]
@@ -47,12 +44,9 @@ pub(crate) struct Settings {
 }
 
 fn to_servers(addresses: &[String]) -> PyResult<ChannelBuilder> {
-    let is_cluster = |name: &str| {
-        name.parse::<Address>().is_err() && name.split_once("://").is_some_and(|(scheme, _)| !SERVERS.contains(&scheme))
-    };
     match addresses {
         [] => Err(invalid("a channel needs an address")),
-        [name] if is_cluster(name) => ucrpc_names::cluster(name).map_err(invalid),
+        [name] if Locator::split(name).is_some_and(Locator::is_name) => ucrpc_names::cluster(name).map_err(invalid),
         [first, others @ ..] => Ok(others.iter().fold(ucrpc::Channel::builder(first), ChannelBuilder::address)),
     }
 }

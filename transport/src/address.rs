@@ -2,6 +2,7 @@
 
 use std::{fmt, net::SocketAddr, path::PathBuf, str::FromStr};
 
+use crate::locator::Locator;
 use crate::{Error, ErrorKind};
 
 /// A host name or IP address, and a port.
@@ -203,8 +204,8 @@ impl FromStr for Address {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        let (scheme, rest) = match text.split_once("://") {
-            Some(parts) => parts,
+        let (scheme, rest) = match Locator::split(text) {
+            Some(Locator { written_scheme, rest }) => (written_scheme, rest),
             // `unix:/path`, as others write it.
             None => match text.split_once(':') {
                 Some((scheme, path)) if path.starts_with('/') => (scheme, path),

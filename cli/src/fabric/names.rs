@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, fs::File, io::Read, time::Duration};
 
 use futures_util::future::join_all;
+use ucrpc::transport::__private::Locator;
 use ucrpc::{
     cluster::{Endpoint, MAX_LIST, MAX_SERVERS, parse_list},
     transport::{Address, ClusterKey},
@@ -23,7 +24,8 @@ const HINT: &str = "write list://node1,node2:7472, or file:///PATH with one HOST
 
 /// The hosts and ports that a name stands for.
 pub(super) async fn resolve(name: &str, key: &ClusterKey, timeout: Duration) -> Result<Vec<String>, Failure> {
-    let servers = match name.trim().split_once("://") {
+    let parts = Locator::split(name.trim()).map(|it| (it.written_scheme, it.rest));
+    let servers = match parts {
         Some(("file", path)) => {
             let text = read(path)?;
             written(path, hostfile::lines(&text).map_err(|error| typo(path, &error))?.into_iter())?
@@ -50,7 +52,7 @@ pub(super) async fn resolve(name: &str, key: &ClusterKey, timeout: Duration) -> 
         addresses.insert((at.to_string(), at.port));
     }
 
-    let is_file = name.trim().starts_with("file://");
+    let is_file = matches!(parts, Some(("file", _)));
     let settle = async |(address, port): (String, u16)| {
         if !is_file || port >= FIRST_USER_PORT || has_agent(&address, key, timeout).await {
             return address;

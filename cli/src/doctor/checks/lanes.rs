@@ -1,5 +1,6 @@
 //! What connections run over: on this host, and to `--peer`.
 
+use ucrpc::transport::__private::Locator;
 use ucrpc::transport::__private::has_rdma_lane;
 
 use super::{Evidence, Finding};
@@ -80,7 +81,7 @@ fn on_this_host(evidence: &Evidence<'_>, facts: &Facts) -> Finding {
 fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
     if link.is_brpc {
         let text = format!("{peer} is a server of brpc, which ucrpc reaches over tcp");
-        let bare = peer.split_once("://").map_or(peer, |(_, rest)| rest);
+        let bare = Locator::split(peer).map_or(peer, |it| it.rest);
         return if !peer.starts_with("ucx://") {
             Finding::info("peer", text).effect("no RDMA to this server").fix("nothing to do")
         } else {

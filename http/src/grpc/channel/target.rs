@@ -1,6 +1,7 @@
 //! The address of a gRPC server, also in the forms that gRPC's own clients take.
 
 use ucrpc_rpc::{IntoAddress, Status};
+use ucrpc_transport::__private::Locator;
 use ucrpc_transport::Address;
 
 #[derive(Debug)]
@@ -12,8 +13,8 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn new(address: impl IntoAddress) -> Result<Self, Status> {
-        let parts = address.address_text().and_then(|text| text.split_once("://"));
-        let (host, port, needs_tls) = match parts.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest)) {
+        let parts = address.address_text().and_then(Locator::split);
+        let (host, port, needs_tls) = match parts.map(|it| (it.scheme(), it.rest)) {
             Some((scheme, host)) if scheme == "http" => (host, 80, false),
             Some((scheme, host)) if scheme == "https" => (host, 443, true),
             Some((scheme, path)) if scheme == "dns" && path.starts_with('/') => (&path[1..], 443, false),

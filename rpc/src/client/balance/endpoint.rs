@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use ucrpc_transport::__private::Locator;
 use ucrpc_transport::{Address, HostPort};
 
 /// The most servers in a list. A longer one is refused.
@@ -107,7 +108,8 @@ impl Endpoint {
         let is_likely = |at: &HostPort| {
             at.port >= 1024 || at.literal().is_some() || self.address.host_port().map(digits) == Some(digits(at))
         };
-        word.parse::<Address>().is_ok_and(|other| word.contains("://") || other.host_port().is_some_and(is_likely))
+        word.parse::<Address>()
+            .is_ok_and(|other| Locator::split(word).is_some() || other.host_port().is_some_and(is_likely))
     }
 
     /// What the writer of a valid entry has probably meant otherwise.

@@ -1,5 +1,7 @@
 //! The names of clusters: each scheme has its resolver.
 
+use ucrpc_transport::__private::Locator;
+
 use super::dns::{Names, System};
 use super::endpoint::{Endpoint, ResolveError, written};
 use super::file;
@@ -32,7 +34,8 @@ fn split(name: &str) -> (String, &str) {
     let is_grpcs = |(scheme, rest): &(&str, &str)| ["dns", "ipv4", "ipv6"].contains(scheme) && rest.contains(':');
     let short = name.trim().split_once(':').filter(|parts| is_grpcs(parts) && !parts.1.starts_with("//"));
     let short = short.filter(|_| name.parse::<Endpoint>().is_err());
-    let (scheme, rest) = short.or(name.trim().split_once("://")).unwrap_or_default();
+    let (scheme, rest) =
+        short.or(Locator::split(name.trim()).map(|it| (it.written_scheme, it.rest))).unwrap_or_default();
     (scheme.to_ascii_lowercase(), rest)
 }
 
