@@ -22,7 +22,7 @@ use crate::service::Service;
 /// The longest lease that etcd grants.
 const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 
-/// One server's part in an election through etcd. `docs/election.md` in the repository is the guide.
+/// One server's part in an election through etcd. `docs/cluster.md` in the repository is the guide.
 ///
 /// ```no_run
 /// # use std::time::Duration;

@@ -104,7 +104,7 @@ fn a_rust_block_is_found_however_it_is_fenced() {
 #[test]
 fn each_guide_begins_with_a_program_that_runs() {
     let pages = page::all();
-    let guides = "rpc streams interceptors threads retries overload cluster name-services memory compression grpc";
+    let guides = "rpc streams interceptors threads outages overload cluster memory grpc";
     for guide in guides.split(' ').map(|name| format!("docs/{name}.md")) {
         let page = pages.iter().find(|page| page.path == guide).expect("the guide exists");
         assert!(page.compiled_blocks().next().is_some_and(|block| block.is_program), "{guide}");

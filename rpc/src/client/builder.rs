@@ -41,7 +41,7 @@ impl Channel {
     /// | `file:///etc/servers` | one entry on each line, read again when the file changes |
     ///
     /// An empty or broken list never replaces a good one. Channels to one name share its watch. The crate `ucrpc-names`
-    /// adds etcd, Consul and Nacos. `docs/name-services.md` is the manual.
+    /// adds etcd, Consul and Nacos. `docs/cluster.md` is the manual.
     ///
     /// # Connections
     ///
