@@ -1,4 +1,6 @@
 //! gRPC over HTTP/2: the server's side with health and reflection, and a channel.
+//!
+//! A call passes from `http2/server.rs` to `server`, which hands it to the core's `Calls`.
 
 mod answer;
 mod channel;

@@ -1,5 +1,12 @@
 //! The client: channels that carry calls to one or more servers.
 
+// A call makes one or more `attempts`, as its `retry` policy allows. For each, `balance` picks a server, whose `subchannel` provides a
+// `connection`. The attempt waits in that connection's `table` until the `reader` completes it, and `ending` tells interceptors and counters.
+//
+// A call that has no connection yet waits in the `wait_queue`, from which `drain` sends it. The `gate` keeps the order of calls while a
+// channel changes its connection, and `outage` decides what waits for a server that is cut off. `subchannel/connect.rs` dials, also to try
+// RDMA again.
+
 mod answers;
 mod attempts;
 pub(crate) mod balance;

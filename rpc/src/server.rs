@@ -1,5 +1,9 @@
 //! The server: services on addresses.
 
+// A request comes from `prpc`, or through `calls` from another protocol. `dispatch` finds its method, asks `admission`, and runs the
+// `interceptors`. Its handler is then `running` where `execution` puts it. A call that does not end at once waits in a `slot`, and every call
+// passes through `ending`, which feeds the `metrics`.
+
 mod admission;
 mod age;
 mod auth;

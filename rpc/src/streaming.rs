@@ -43,6 +43,10 @@
 //! - If the authentication of a call that opens a stream fails, brpc sends an ordinary response, whereas ucrpc sends it inside
 //!   the stream. Both libraries understand both forms.
 
+// `messages` has typed streams and `byte_stream` raw ones, and `serve` accepts the former on a server. `bursts` lets short messages share a
+// frame, and `message_batch` one buffer of gRPC. `source` passes an attachment along with its message, and `files` reads a file ahead or writes
+// one. `crate::mux` carries all of them on a connection.
+
 pub(crate) mod attachments;
 mod bursts;
 mod byte_stream;

@@ -1,4 +1,7 @@
 //! The client. A channel has two paths: the tunnel while the server has it, and otherwise a channel of tonic.
+//!
+//! A call passes through `paths` and `exchange`, and on the server through `serving/tunnel.rs` and `serving/connection.rs`. `probe` and
+//! `serving/port.rs` choose between the tunnel and gRPC.
 
 mod channel;
 mod connector;

@@ -3,6 +3,13 @@
 //!
 //! Everything here belongs to one thread at a time. The application's handles reach it through lock-free queues and the waker, or
 //! directly through [`current::send_at_once`] if they are used on that thread.
+//!
+//! A small frame arrives through `tcp/reader.rs` or `shm/channel.rs`, its `link`, `shared/inbox.rs` and `tasks`. One leaves through `current`
+//! on the dispatcher's thread, and otherwise through `shared/send.rs`. `close` decides when a connection is removed.
+//!
+//! `borrow` and `lend` take the steps with which a waiting caller borrows the loop, and `lend/hosted.rs` runs it in a task of the application.
+//! Only `tokio` knows how tokio schedules. `sleep` decides when the thread spins, and `cores` does so next to other dispatchers. Their policies
+//! are in `polling/` of `ucrpc-proto`.
 
 mod accept;
 mod backoff;

@@ -1,4 +1,9 @@
 //! An open connection, over whichever transport carries it.
+//!
+//! Each transport has a module that implements `Backend`, and `curve` is the one for `ucx+cm://`. A new one also needs a variant of `Link`, its
+//! handshake in `open`, and the routing of its events in `driver`: search for `Link::Shm` to see the places.
+//!
+//! `pause` collects the signs of whether a silent peer is paused or cut off, and `probes` watches the socket during an outage.
 
 mod backend;
 pub(crate) mod core;

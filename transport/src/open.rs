@@ -7,6 +7,10 @@
 //!
 //! An accepted socket begins in the negotiation, whose first bytes may send it to TLS and back. A machine knows nothing of the others:
 //! it returns what is to happen next, and [`opening`] does that. `ucx+cm://` has no socket, and uses only [`curve`].
+//!
+//! Over RDMA, both sides choose their ports in `rails`. Processes of one host share memory through a Unix socket that `negotiation/invite.rs`
+//! names. `demand` fails a dial that requires RDMA, `negotiation/proxy.rs` notices a local proxy, and `stray` frees the client's half of an
+//! unfinished handshake over UCX.
 
 mod curve;
 mod demand;

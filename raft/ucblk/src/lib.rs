@@ -1,6 +1,14 @@
 //! The parts of the command `ucblk`. They are public only for its tests, and may change.
 //!
 //! One volume is one raft group, and one sparse file on each of three nodes. `docs/raft.md` has its promises, and `FORMAT.md` its files.
+//!
+//! | module | job |
+//! |---|---|
+//! | `machine` | the rules of a volume, without I/O: its owner, and the numbers of its writes |
+//! | `store` | the files: the log and its end mark, the image and its checksums, checkpoints, snapshots and salvage |
+//! | `node` | a node's replicas and services. raft and the network share one thread, which never waits for a disk |
+//! | `disk`, `nbd` | a volume's owner, which repeats each request until it is answered, and its export |
+//! | `command` | the other commands. There is no metadata service, so they ask all nodes |
 
 pub mod access;
 pub mod cli;

@@ -1,4 +1,7 @@
 //! Serves brpc's protocol on a connection.
+//!
+//! A `session` reads the connection's frames, finds their `methods`, and hands each request to the server. `tasks` has the calls that have not
+//! ended at once, and `replies` frames their responses. `arrivals` reads ahead on a server that has fallen behind.
 
 mod arrivals;
 mod brpc_codes;
