@@ -109,8 +109,8 @@ def test_close_waits_for_plain_handlers(base: type, method: str, monkeypatch: py
         with pytest.raises(ucrpc.RpcError):
             getattr(ProbeClient(server.address, timeout=PATIENCE, attempts=1), method)(Note())
 
-    for module in ("_server", "_async_server"):
-        monkeypatch.setattr(f"ucrpc.{module}.LINGER", PATIENCE)
+    for module in ("_blocking_server", "_async_server"):
+        monkeypatch.setattr(f"ucrpc._server.{module}.LINGER", PATIENCE)
     server = ucrpc.Server(ANY, type("Slow", (base,), {method: handler})(), workers=1)
     caller = threading.Thread(target=call)
     caller.start()
