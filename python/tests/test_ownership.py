@@ -425,7 +425,7 @@ def test_a_claim_is_not_named_to_other_processes() -> None:
     @service.raw
     def keys(message, cx):
         cx.send({"x": bytes(1)})
-        return b" ".join(key for key, _ in cx._call.request.metadata)
+        return b" ".join(key for key, _ in cx._request.metadata)
 
     with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
         print(server.address)
@@ -455,7 +455,7 @@ def test_other_calls_wait_for_a_running_handler(
     released = threading.Event()
 
     def hold() -> None:
-        claims.append(ucrpc.context()._call.request.claim)
+        claims.append(ucrpc.context()._request.claim)
         assert released.wait(PATIENCE)
 
     with relayed() as (relay, channel, remote), concurrent.futures.ThreadPoolExecutor(1) as pool:

@@ -4,14 +4,20 @@ import contextlib
 import contextvars
 import os
 from collections.abc import Iterator
-from typing import Any
 
 from .. import _native
+from ._received import Received
 
-current: contextvars.ContextVar[tuple[_native.Request, Any] | None] = contextvars.ContextVar(
-    "ucrpc.context", default=None
-)
-"""The request, and the `Context` that its handler sees."""
+
+class CurrentCall(Received):
+    """The base of `Context`, with all that a client needs to know of it."""
+
+    __slots__ = ("_request",)
+
+    _request: _native.Request
+
+
+current: contextvars.ContextVar[CurrentCall | None] = contextvars.ContextVar("ucrpc.context", default=None)
 
 _detached_from: contextvars.ContextVar[object] = contextvars.ContextVar("ucrpc.detached", default=None)
 
@@ -22,24 +28,24 @@ os.register_at_fork(after_in_child=lambda: current.set(None))
 def current_request() -> _native.Request | None:
     """The call whose handler is running, also inside `detached`."""
     served = current.get()
-    return None if served is None else served[0]
+    return None if served is None else served._request
 
 
 def parent() -> _native.Request | None:
     """The call whose handler is running, unless it is detached. Nested calls inherit its deadline and its trace."""
     served = current.get()
-    return None if served is None or served[0] is _detached_from.get() else served[0]
+    return None if served is None or served is _detached_from.get() else served._request
 
 
 def is_detached() -> bool:
     served = current.get()
-    return served is not None and served[0] is _detached_from.get()
+    return served is not None and served is _detached_from.get()
 
 
 @contextlib.contextmanager
 def detached() -> Iterator[None]:
     """Calls and tasks that a handler starts in this block inherit neither its deadline nor its trace."""
-    token = _detached_from.set(current_request())
+    token = _detached_from.set(current.get())
     try:
         yield
     finally:

@@ -40,7 +40,8 @@ class ServerCall(Received):
         "written",
     )
 
-    def __init__(self, request: _native.Request):
+    def begin(self, request: _native.Request) -> None:
+        """Sets all attributes. As `__init__`, this would cost each call several hundred instructions more."""
         self.request = request
         self._contents = None
         self.response: tuple[dict[str, str | bytes], dict[str, Array]] | None = None

@@ -7,13 +7,13 @@ from .. import _native
 from .._arrays._ndarrays import ArrayLike
 from .._core import _metadata
 from .._core._file import File
-from .._payload._current_call import current
+from .._payload._current_call import CurrentCall, current
 from .._payload._options import STREAM_OPTIONS, Prepared
-from .._payload._received import Contents, Received, Reply
+from .._payload._received import Contents, Reply
 from ._call import ServerCall, read_range
 
 
-class Context(Received):
+class Context(CurrentCall):
     """The call that a handler serves: what the caller has sent with its message, and what to `send` back.
 
     A test can construct one to call a handler without a server, and read `sent` afterwards. `metadata`, `send`,
@@ -34,10 +34,12 @@ class Context(Received):
     ):
         call = Prepared({"metadata": metadata, "send": send, "attachment": attachment}, STREAM_OPTIONS)
         pieces = call.send if call.source_file is None else [read_range(call.source_file)]
-        self._call = ServerCall(_native.Request(call.metadata, pieces, timeout, identity))
+        self._request = _native.Request(call.metadata, pieces, timeout, identity)
+        self._call = ServerCall()
+        self._call.begin(self._request)
 
     def __enter__(self) -> Self:
-        self._entered = current.set((self._call.request, self))
+        self._entered = current.set(self)
         return self
 
     def __exit__(self, *exception: object) -> None:
@@ -79,7 +81,7 @@ class Context(Received):
     @property
     def time_left(self) -> float | None:
         """Seconds until the caller's deadline, or `None` without one. Calls that the handler makes inherit it."""
-        return self._call.request.time_left
+        return self._request.time_left
 
     @property
     def cancelled(self) -> bool:
@@ -87,27 +89,27 @@ class Context(Received):
 
         A plain handler of a server without workers sees only its deadline here.
         """
-        return self._call.request.is_cancelled
+        return self._request.is_cancelled
 
     @property
     def stopping(self) -> bool:
         """True once the server has begun to close. A stream that would go on for ever should end then."""
-        return self._call.request.is_stopping
+        return self._request.is_stopping
 
     @property
     def peer_address(self) -> str | None:
         """The caller's IP address and port. `None` over shared memory and Unix sockets."""
-        return self._call.request.peer_address
+        return self._request.peer_address
 
     @property
     def peer_name(self) -> str | None:
         """The SPIFFE id or else the first DNS name in the caller's verified certificate. `None` without one."""
-        return self._call.request.peer_name
+        return self._request.peer_name
 
     @property
     def identity(self) -> str | None:
         """What the server's authenticator has returned for the caller. `None` without an authenticator."""
-        return self._call.request.identity
+        return self._request.identity
 
 
 _new = object.__new__
@@ -117,14 +119,14 @@ def enter(call: ServerCall) -> Context:
     """Makes the context of a call that a server has received, and makes it the current one."""
     cx = _new(Context)
     cx._call = call
-    current.set((call.request, cx))
+    cx._request = call.request
+    current.set(cx)
     return cx
 
 
 def context() -> Context:
     """The context of the handler that is running. Raises `LookupError` outside a handler."""
     served = current.get()
-    if served is None:
+    if not isinstance(served, Context):
         raise LookupError("no handler is running")
-    cx: Context = served[1]
-    return cx
+    return served

@@ -75,7 +75,8 @@ class Handler:
 
     async def serve(self, request: _native.Request, runner: Runner) -> None:
         """Answers a request. It needs a `contextvars.Context` that ends with the call."""
-        call = ServerCall(request)
+        call = ServerCall()
+        call.begin(request)
         cx = enter(call)
         try:
             if self._is_direct:
