@@ -81,7 +81,7 @@ def once_blocked(call: Callable[[], object]) -> concurrent.futures.Future[object
     def is_blocked() -> bool:
         frame = sys._current_frames().get(threads[0]) if threads else None
         place = frame and traceback.extract_stack(frame, 1)[0]
-        return bool(place and Path(place.filename).parent.name == "ucrpc" and ".wait(" in (place.line or ""))
+        return bool(place and Path(place.filename).parents[1].name == "ucrpc" and ".wait(" in (place.line or ""))
 
     outcome = in_thread(run)
     until(lambda: outcome.done() or is_blocked())
