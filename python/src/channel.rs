@@ -25,7 +25,7 @@ use crate::{
     tls::Tls,
 };
 
-/// The attributes of `ChannelSettings` in `_options.py`.
+/// The attributes of `ChannelSettings` in `_client/_channel_options.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Settings {
     addresses: Vec<String>,
@@ -138,7 +138,7 @@ impl Channel {
         self.inner.set_credentials(Bytes::copy_from_slice(credentials));
     }
 
-    /// The fields of `ChannelStats` in `_stats.py`, with their names.
+    /// The fields of `ChannelStats` in `_client/_stats.py`, with their names.
     fn stats(&self) -> [(&'static str, u64); 8] {
         let stats = self.inner.stats();
         [
