@@ -9,6 +9,7 @@ use ucrpc::{
         __private::in_trace_of,
         call::{Inherited, MethodName, RawMessage, RawResponse},
         client::Call,
+        wire::StreamKind,
     },
 };
 
@@ -159,6 +160,14 @@ impl<Req, Resp> Prepared<Req, Resp> {
             };
         }
         Ok(self)
+    }
+
+    /// With `is_both`, the call says that both sides stream, even if its request is one message.
+    pub(crate) fn streaming_both(mut self, is_both: bool) -> Self {
+        if is_both {
+            self.call = self.call.stream_kind(StreamKind::Both);
+        }
+        self
     }
 
     pub(crate) fn sharing(mut self, claim: Option<String>) -> Self {

@@ -187,13 +187,16 @@ impl Channel {
         })
     }
 
-    /// A call that gets a stream. The request is `bytes` or a `Receiver`.
+    /// A call that gets a stream. The request is `bytes` or a `Receiver`. With `is_both`, `bytes` may go to a method in which both
+    /// sides stream.
+    #[pyo3(signature = (name, request, options, parent, is_both = false))]
     fn open(
         &self,
         name: &str,
         request: &Bound<'_, PyAny>,
         options: Option<Options<'_>>,
         parent: Option<&Request>,
+        is_both: bool,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
         let watch = self.scope.watch();
@@ -202,7 +205,8 @@ impl Channel {
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
-                self.prepare::<_, Many>(name, message, options, parent)?.into_op(self.scope.watch(), split)
+                let call = self.prepare::<_, Many>(name, message, options, parent)?;
+                call.streaming_both(is_both).into_op(self.scope.watch(), split)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;

@@ -219,7 +219,9 @@ class Channel:
         parent: Request | None,
         packed: Packed | None = None,
     ) -> Op: ...
-    def open(self, name: str, request: bytes | Receiver, options: object, parent: Request | None) -> Op: ...
+    def open(
+        self, name: str, request: bytes | Receiver, options: object, parent: Request | None, is_both: bool = False
+    ) -> Op: ...
 
 @final
 class Request:

@@ -309,6 +309,7 @@ fn extra_stream_ids_are_read_packed_and_unpacked() {
             ends: false,
             attachments: false,
             packs: false,
+            kind: None,
         };
         assert_eq!(settings, expected);
     }

@@ -17,6 +17,7 @@ mod files;
 mod hostile;
 mod identity;
 mod intercepted;
+mod kinds;
 mod layered;
 mod limits;
 mod loans;
@@ -86,6 +87,7 @@ const EVERYWHERE: &[&[Case]] = &[
     identity::CASES,
     ending::CASES,
     streaming::CASES,
+    kinds::CASES,
     files::CASES,
     layered::CASES,
     streams::CASES,

@@ -302,6 +302,7 @@ fn a_brpc_client_can_open_several_streams_with_one_call(bed: &Bed) {
         ends: false,
         attachments: false,
         packs: false,
+        kind: None,
     };
     let meta = RpcMeta { request: Some(ask), correlation_id: 5, stream_settings: Some(offered), ..RpcMeta::default() };
     let meta = RpcMeta { authentication_data: Some(b"key"), ..meta };

@@ -247,7 +247,8 @@ class Binding:
 
         sender, chunks = _native.pipe()
         try:
-            replies, *_ = yield channel.open(self.path + SUFFIX, chunks if uploads else message, opening, served)
+            first = chunks if uploads else message
+            replies, *_ = yield channel.open(self.path + SUFFIX, first, opening, served, is_both=True)
         except Unimplemented as error:
             # A handler may raise this too, and must not run twice.
             if SUFFIX not in error.message:

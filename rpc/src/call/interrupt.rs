@@ -7,6 +7,11 @@ use std::task::{Context, Poll};
 use super::{CallContext, Extensions};
 use crate::Status;
 
+/// Why a call ends whose caller has cancelled it, or has left its stream.
+pub(crate) fn given_up() -> Status {
+    Status::cancelled("the caller gave up")
+}
+
 /// A future that is ready with the call's result when the call has to end.
 pub type Interrupted = Pin<Box<dyn Future<Output = Status> + Send>>;
 

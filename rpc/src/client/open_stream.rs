@@ -13,6 +13,7 @@ use super::channel_call::ChannelCall;
 use super::ending::CallEnd;
 use crate::call::{RawResponse, Response};
 use crate::streaming::{ByteStream, StreamConfig};
+use crate::wire::StreamKind;
 use crate::{Code, Status};
 
 /// A call that opens a stream. It returns the response and the stream that the server accepted. Dropping it cancels
@@ -24,7 +25,8 @@ pub struct OpenStream {
 }
 
 impl OpenStream {
-    pub(super) fn start(channel: Channel, call: RawCall, opens: Opens) -> Self {
+    pub(super) fn start(channel: Channel, call: RawCall, mut opens: Opens) -> Self {
+        opens.config.kind = call.options.stream.as_ref().and_then(|chosen| chosen.kind).or(opens.config.kind);
         Self { call: ChannelCall::start(channel.inner, call, Some(&opens)) }
     }
 
@@ -51,6 +53,7 @@ impl OpenStream {
 impl Channel {
     /// Makes a raw call that opens a stream.
     pub fn open_raw(&self, call: RawCall, config: StreamConfig) -> OpenStream {
+        let config = config.of_kind(StreamKind::Bytes);
         OpenStream::start(self.clone(), call, Opens { config, is_upload: false, is_byte_stream: true })
     }
 }

@@ -20,7 +20,7 @@ use crate::call::{RawResponse, Response};
 use crate::mux::{BatchControl, StreamCore, StreamEnd};
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
 use crate::testing::PausedTimer;
-use crate::wire::{MessageBuf, Segments};
+use crate::wire::{MessageBuf, Segments, StreamKind};
 use crate::{Code, Status};
 
 /// A call that takes or returns a [`Streaming`]. Dropping it cancels the call.
@@ -36,7 +36,7 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = self.into_raw().map(|(channel, call)| Opened::open(channel, call, false));
+        let opening = self.into_raw().map(|(channel, call)| Opened::open(channel, call, StreamKind::Responses));
         Box::pin(async move { Ok(opening?.await?.receive()) })
     }
 }
@@ -51,7 +51,7 @@ where
     type IntoFuture = StreamingCall<Response<Resp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = open_for_requests(self, true);
+        let opening = open_for_requests(self, StreamKind::Requests);
         Box::pin(async move {
             let (requests, opening) = opening?;
             opening.await?.upload(requests, decode_response).await
@@ -69,7 +69,7 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = open_for_requests(self, false);
+        let opening = open_for_requests(self, StreamKind::Both);
         Box::pin(async move {
             let (requests, opening) = opening?;
             Ok(opening.await?.exchange(requests))
@@ -88,10 +88,10 @@ impl<C, Req: Message + Default, Resp> Call<C, Streaming<Req>, Resp> {
 /// Starts a call. Returns its requests, and a future that is ready when its stream is open.
 fn open_for_requests<Req: Message + Default, Resp>(
     call: Call<Channel, Streaming<Req>, Resp>,
-    is_upload: bool,
+    kind: StreamKind,
 ) -> Result<(Streaming<Req>, StreamingCall<Opened>), Status> {
     let (channel, requests, call) = call.into_opening()?;
-    Ok((requests, Opened::open(channel, call, is_upload)))
+    Ok((requests, Opened::open(channel, call, kind)))
 }
 
 /// The response that has opened a stream, and the stream's halves. Dropping it cancels the call.
@@ -104,11 +104,12 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// Starts a call. The future is ready when its stream is open.
-    pub(crate) fn open(channel: Channel, call: RawCall, is_upload: bool) -> StreamingCall<Self> {
+    pub(crate) fn open(channel: Channel, call: RawCall, kind: StreamKind) -> StreamingCall<Self> {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
-        let opens = Opens { config: channel.inner.streaming.typed(), is_upload, is_byte_stream: false };
+        let config = channel.inner.streaming.typed().of_kind(kind);
+        let opens = Opens { config, is_upload: kind == StreamKind::Requests, is_byte_stream: false };
         let mut call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;

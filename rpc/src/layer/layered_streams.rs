@@ -12,6 +12,7 @@ use crate::client::call::decode_response;
 use crate::client::streaming_call::Opened;
 use crate::client::{Call, RawCall, RawCaller, StreamingCall};
 use crate::streaming::Streaming;
+use crate::wire::StreamKind;
 use crate::{Code, Status};
 
 /// The server streams.
@@ -28,7 +29,7 @@ where
         let parts = self.into_raw();
         Box::pin(async move {
             let (layers, call) = parts?;
-            Ok(open(layers, call).await?.receive())
+            Ok(open(layers, call, StreamKind::Responses).await?.receive())
         })
     }
 }
@@ -67,19 +68,19 @@ where
         let parts = self.into_opening();
         Box::pin(async move {
             let (layers, requests, call) = parts?;
-            Ok(open(layers, call).await?.exchange(requests))
+            Ok(open(layers, call, StreamKind::Both).await?.exchange(requests))
         })
     }
 }
 
 /// Opens a stream. Its response passes through the layers, while the stream itself waits beside them.
-async fn open(layers: impl RawCaller, mut call: RawCall) -> Result<Opened, Status> {
+async fn open(layers: impl RawCaller, mut call: RawCall, kind: StreamKind) -> Result<Opened, Status> {
     let latest = Arc::new(Mutex::new(None));
     // A layer may keep a duplicate of the call. That must not keep the stream open after the caller has gone.
     let place = Arc::downgrade(&latest);
     Opener::attach(&mut call, move |channel, call| {
         let place = place.clone();
-        let opening = Opened::open(channel, call, false);
+        let opening = Opened::open(channel, call, kind);
         Box::pin(async move {
             let mut opened = opening.await?;
             let response = std::mem::take(&mut opened.response);
@@ -110,7 +111,7 @@ fn attach_upload<Req: Message + 'static>(call: &mut RawCall, requests: Streaming
             if unsent.lock().is_none() {
                 return Err(repeated());
             }
-            let opened = Opened::open(channel, call, true).await?;
+            let opened = Opened::open(channel, call, StreamKind::Requests).await?;
             let requests = unsent.lock().take().ok_or_else(repeated)?;
             opened.upload(requests, Ok).await
         })

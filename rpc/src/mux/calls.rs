@@ -14,6 +14,7 @@ use super::parts::decode_frame;
 use super::state::{RecvState, SendState, StreamEnd, StreamState};
 use crate::alarm::until;
 use crate::call::Decoded;
+use crate::call::interrupt::given_up;
 use crate::wire::stream::response_frame;
 use crate::wire::{Segments, Signal};
 use crate::{Code, Status};
@@ -135,7 +136,11 @@ impl StreamCore {
             }
             _ => None,
         };
-        said.unwrap_or_else(|| Status::new(Code::ECONNRESET, "the stream was reset by the peer"))
+        match said {
+            Some(status) => status,
+            None if state.serves_call() => given_up(),
+            None => Status::new(Code::ECONNRESET, "the stream was reset by the peer"),
+        }
     }
 
     /// Waits until a client that is brpc's has noticed that the stream is open. It would take a close that follows the

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::outbox::Outbox;
 use super::received::Received;
 use super::window_ends::Windows;
+use crate::call::interrupt::given_up;
 use crate::wire::Grants;
 use crate::wire::control::Passes;
 use crate::wire::stream::{Stream, StreamError};
@@ -163,6 +164,11 @@ impl StreamState {
         self.recv = RecvState::Lost(status);
     }
 
+    /// Returns true on the server of a method that is declared with `stream`. A client that leaves such a stream cancels its call.
+    pub(super) fn serves_call(&self) -> bool {
+        self.serves && self.wire.config().is_typed()
+    }
+
     pub(super) fn side(&self) -> &'static str {
         if self.serves { "server" } else { "client" }
     }
@@ -187,6 +193,7 @@ impl StreamState {
 
     pub(super) fn ended(&self) -> Option<Status> {
         self.end.as_ref().map(|end| match end {
+            StreamEnd::Closed if self.serves_call() => given_up(),
             StreamEnd::Closed | StreamEnd::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
             StreamEnd::Broken(status) => status.clone(),
         })

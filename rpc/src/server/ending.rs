@@ -64,8 +64,7 @@ impl Ending {
 
     #[cold]
     fn counted_code(&self, status: &Status, latency: Duration) -> Code {
-        let is_given_up = status.code() == Code::ECANCELED
-            || ([Code::ECLOSE, Code::ECONNRESET].contains(&status.code()) && self.called.is_stream());
+        let is_given_up = status.code() == Code::ECANCELED;
         if is_given_up && self.deadline.is_expired(Instant::now() + super::metrics::latency::timeout_slack(latency)) {
             return Code::ERPCTIMEDOUT;
         }
@@ -91,11 +90,6 @@ pub(super) fn compress(server: &ServerInner, called: MethodRef, site: Site, resu
         }
         _ => {}
     }
-}
-
-/// Why a call ends whose caller has cancelled it.
-pub(super) fn given_up() -> Status {
-    Status::cancelled("the caller gave up")
 }
 
 /// Why a call ends when the server's grace period is over.

@@ -9,13 +9,14 @@ use ucrpc_transport::Dispatcher;
 
 use super::admission::unread::{Pause, Unread};
 use super::dispatch::Call;
-use super::ending::{self, CallResult, given_up, shut_down};
+use super::ending::{self, CallResult, shut_down};
 use super::execution::pooled::{Leaves, Pooled, Progress};
 use super::metrics::stats::count;
 use super::shared::ServerInner;
 use crate::Status;
 use crate::alarm::Alarm;
 use crate::call::Deadline;
+use crate::call::interrupt::given_up;
 use crate::call::shutdown::ServerPhase;
 
 /// Holds one call at a time until it ends, expires or is cancelled. Dropping the slot cancels its call.

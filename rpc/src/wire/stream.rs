@@ -209,7 +209,7 @@ impl Stream {
 
     /// The side that accepts a stream, with its own id `id` and the settings from the request.
     pub fn server(id: i64, peer: &StreamSettings, config: StreamConfig) -> Self {
-        let mut stream = Self::client(id, config);
+        let mut stream = Self::client(id, StreamConfig { kind: peer.kind, ..config });
         stream.connect(peer);
         stream
     }
@@ -229,6 +229,7 @@ impl Stream {
             ends: true,
             attachments: self.config.attachments,
             packs: self.config.packs,
+            kind: self.config.kind,
         }
     }
 

@@ -8,7 +8,7 @@ use ucrpc_transport::{
 
 use super::header::{FRAME_HEADER_LEN, Header};
 use super::pb::{APART, LEN, Reader, Writer, padding, up_to, write_padding};
-use super::{EncodeError, Limits, MetaError, Segments};
+use super::{EncodeError, Limits, MetaError, Segments, StreamKind};
 
 /// Bytes of the header and the longest meta of a stream's frame, which has 48, or of a padded one.
 const LONGEST_HEAD: usize = APART;
@@ -34,6 +34,8 @@ pub struct StreamSettings {
     pub attachments: bool,
     /// The sender reads frames with several short messages, which is another extension.
     pub packs: bool,
+    /// What the caller expects of the stream, which the server repeats. brpc and ucrpc 0.2 do not say that.
+    pub kind: Option<StreamKind>,
 }
 
 /// The number of the field for [`StreamSettings::ends`].
@@ -44,6 +46,9 @@ const ATTACHMENTS_FIELD: u32 = 2045;
 
 /// The number of the field for [`StreamSettings::packs`].
 const PACKS_FIELD: u32 = 2044;
+
+/// The number of the field for [`StreamSettings::kind`].
+const KIND_FIELD: u32 = 2043;
 
 impl StreamSettings {
     pub(super) fn decode(bytes: &[u8], limits: &Limits) -> Result<Self, MetaError> {
@@ -65,6 +70,7 @@ impl StreamSettings {
                 ENDS_FIELD => settings.ends = reader.number(field)? != 0,
                 PACKS_FIELD => settings.packs = reader.number(field)? != 0,
                 ATTACHMENTS_FIELD => settings.attachments = reader.number(field)? != 0,
+                KIND_FIELD => settings.kind = StreamKind::from_wire(reader.number(field)?),
                 _ => reader.skip(field)?,
             }
         }
@@ -84,6 +90,7 @@ impl StreamSettings {
         out.unless_zero(ENDS_FIELD, self.ends);
         out.unless_zero(ATTACHMENTS_FIELD, self.attachments);
         out.unless_zero(PACKS_FIELD, self.packs);
+        out.optional(KIND_FIELD, self.kind.map(|kind| kind as i32));
         for &id in self.extra_stream_ids.iter().rev() {
             out.number(4, id);
         }

@@ -12,7 +12,7 @@ use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 use crate::wire::plain::{Names, split_names};
-use crate::wire::{EncodedNames, Meta};
+use crate::wire::{EncodedNames, Meta, StreamKind};
 use crate::{Code, Status};
 
 /// How many aliases a connection remembers. These are other names than the declared ones, which a fallback or a service's own
@@ -23,6 +23,26 @@ const MAX_ALIASES: usize = 8;
 pub(super) struct Found {
     pub(super) method: Method,
     pub(super) binding: Arc<Binding>,
+}
+
+impl Found {
+    /// Fails if the caller expects another kind of stream than the method has. The handler would get other requests than were sent,
+    /// or the caller other responses. A method that its service does not declare takes every kind.
+    fn check_kind(&self, expected: StreamKind) -> Result<(), Status> {
+        let called = self.method.called;
+        let Some(declared) = called.declared() else { return Ok(()) };
+        let actual = StreamKind::of_method(declared.client_streaming, declared.server_streaming);
+        // The responses of a method can be read as bytes, as brpc reads them.
+        if actual == expected || (actual, expected) == (StreamKind::Responses, StreamKind::Bytes) {
+            return Ok(());
+        }
+        let text = format!(
+            "the client calls {called} as `{}`, but the server has `{}`: give both the same declaration",
+            expected.signature(),
+            actual.signature()
+        );
+        Err(Status::new(Code::EREQUEST, text))
+    }
 }
 
 struct Entry {
@@ -56,9 +76,19 @@ impl MethodCache {
         Some((rest, &self.entries[self.last].found))
     }
 
-    /// Finds the method of a request. Refuses the call if the server is stopping. The `peer` must be the same each time.
+    /// Finds the method of a request. Refuses the call if the server is stopping, or if its stream is of the wrong kind. The `peer` must
+    /// be the same each time.
     #[inline]
     pub(super) fn find(&mut self, server: &ServerInner, peer: &Arc<Peer>, meta: &Meta<'_>) -> Result<&Found, Status> {
+        let found = self.find_by_name(server, peer, meta)?;
+        if let Some(kind) = meta.stream_settings.as_ref().and_then(|settings| settings.kind) {
+            found.check_kind(kind)?;
+        }
+        Ok(found)
+    }
+
+    #[inline]
+    fn find_by_name(&mut self, server: &ServerInner, peer: &Arc<Peer>, meta: &Meta<'_>) -> Result<&Found, Status> {
         let names = meta.names().into();
         if !self.entries.get(self.last).is_some_and(|entry| entry.names.are(names)) {
             let Some(at) = self.position(names) else { return self.resolve(server, peer, meta) };

@@ -1,5 +1,7 @@
 //! The limits of a stream.
 
+use crate::wire::StreamKind;
+
 /// Limits of a stream, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -30,6 +32,8 @@ pub struct StreamConfig {
     pub(crate) attachments: bool,
     /// This side reads packs.
     pub(crate) packs: bool,
+    /// The kind that this side names in its settings.
+    pub(crate) kind: Option<StreamKind>,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
@@ -49,6 +53,16 @@ impl StreamConfig {
     #[must_use]
     pub fn typed(self) -> Self {
         Self { attachments: true, packs: true, ..self }
+    }
+
+    /// The same limits for a stream whose settings name this `kind`.
+    pub(crate) fn of_kind(self, kind: StreamKind) -> Self {
+        Self { kind: Some(kind), ..self }
+    }
+
+    /// Returns true if these are the limits of a method that is declared with `stream`.
+    pub(crate) fn is_typed(&self) -> bool {
+        self.attachments
     }
 
     /// Allows messages of up to `bytes`, if that is more than the default.
@@ -78,6 +92,7 @@ impl Default for StreamConfig {
             grows: true,
             attachments: false,
             packs: false,
+            kind: None,
         }
     }
 }
