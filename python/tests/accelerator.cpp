@@ -105,6 +105,12 @@ struct Guard final : c10::impl::DeviceGuardImplInterface {
         return queue->done >= count;
     }
 
+    bool queryStream(const Stream &stream) const override {
+        std::lock_guard lock(mutex);
+        Queue &queue = queues[{stream.device_index(), stream.id()}];
+        return queue.done == queue.queued;
+    }
+
     // The host waits in place of the stream.
     void block(void *event, const Stream &) const override { synchronizeEvent(event); }
     void synchronizeEvent(void *event) const override { wait_for(*static_cast<Mark *>(event)); }

@@ -7,9 +7,8 @@ import sys
 import pytest
 import torch
 from accelerator import FIRST, LAST, another_stream, cuda_counts, long_kernel
-from device_tensors import NAME, Engine, N, connected, full, holds, serving
-from support import PATIENCE, listen_address, run, until
-from test_manual import blocks
+from device_tensors import NAME, Engine, N, full, holds, serving
+from support import PATIENCE, run, run_script, until
 
 import ucrpc
 from ucrpc._gpu import _copiers
@@ -47,6 +46,10 @@ def on_the_last_gpu(kind, size, monkeypatch):
     with serving("tcp", kind) as (engine, channel, remote):
         remote.weights()
         remote.load({"w": torch.ones(N).pin_memory()})
+        torch.cuda._sleep(50_000_000)
+        remote.load({"w": own.to("cpu", non_blocking=True)})
+        torch.cuda._sleep(50_000_000)
+        ucrpc.future(remote.load, {"w": own.to("cpu", non_blocking=True)}).result()
         assert len(list(remote.items(own))) == 3
         # The second of these begins on the futures' thread, because it waits for the memory.
         fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": own})) for _ in range(2)]
@@ -124,19 +127,18 @@ def test_a_result_leaves_during_a_capture_that_is_local_to_its_thread():
         assert holds(remote.weights()["w"], 5)
 
 
-@pytest.mark.parametrize("name", ["plain", "awaited"])
-def test_the_interceptor_of_the_manual_gives_handlers_their_settings(name):
-    manual = {"local_rank": LAST.index, "contextlib": contextlib, "torch": torch, "ucrpc": ucrpc}
-    exec(blocks("docs/gpu.md", "python,cuda")[0], manual)
-    service = ucrpc.Service("test.Settings", typed=True)
+def test_a_server_and_tensors_on_the_host_do_not_start_cuda():
+    """After its start, a forked child could not use it."""
+    source = """
+        import torch, ucrpc
+        service = ucrpc.Service("test.Host")
 
-    @service.method
-    def plain() -> tuple[int, bool]:
-        return torch.ones(1).to("cuda").device.index, torch.is_grad_enabled()
+        @service.method
+        def echo(x: torch.Tensor) -> torch.Tensor:
+            return x
 
-    @service.method
-    async def awaited() -> tuple[int, bool]:
-        return plain()
-
-    with ucrpc.Server(listen_address("tcp"), service, workers=2, interceptors=[manual["on_own_gpu"]]) as server:
-        assert connected(server.address).bind(f"test.Settings/{name}")() == [LAST.index, False]
+        with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+            ucrpc.Channel(server.address, timeout=60).bind(echo)(torch.ones(1))
+        assert not torch.cuda.is_initialized()
+    """
+    run_script(source)

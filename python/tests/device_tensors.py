@@ -24,6 +24,7 @@ from test_manual import blocks
 import ucrpc
 from ucrpc import _native
 from ucrpc._arrays import _dtypes
+from ucrpc._codec import _stream_items
 from ucrpc._gpu import _copiers, _pinned
 from ucrpc._payload import _chunked
 
@@ -252,6 +253,145 @@ def test_a_send_sees_what_its_stream_has_queued(served):
     assert [it.unique().item() - first for it in stream] == [0, 1, 2]
 
 
+def on_its_way_to_the_host(value, on=FIRST):
+    """A pinned tensor that the current stream of the device has yet to fill."""
+    with torch.accelerator.device_index(on.index):
+        return fill_late(full(1, on), value).to("cpu", non_blocking=True)
+
+
+@pytest.mark.parametrize("on", [FIRST, LAST], ids=["first", "last"])
+def test_a_pinned_argument_leaves_when_it_is_filled(served, on):
+    engine, _, remote = served
+    with another_stream(on):
+        tensor = on_its_way_to_the_host(value := next(fresh), on)
+        with torch.accelerator.device_index(FIRST.index):
+            remote.load({"w": tensor})
+    assert holds(engine.seen[0]["w"], value)
+
+    # The program may write the tensor as soon as it has the future.
+    future = ucrpc.future(remote.load, {"w": (tensor := on_its_way_to_the_host(value := next(fresh), on))})
+    tensor.fill_(0)
+    future.result()
+    assert holds(engine.seen[1]["w"], value)
+
+
+def test_a_pinned_tensor_is_filled_on_every_way_out(size):
+    service = ucrpc.Service("test.Pinned", typed=True)
+
+    @service.method
+    def plain(value: int) -> torch.Tensor:
+        return on_its_way_to_the_host(value).view(torch.bfloat16).view(-1, 4).T
+
+    @service.method
+    async def awaited(value: int) -> torch.Tensor:
+        return plain(value)
+
+    @service.method
+    def each(value: int) -> Iterator[torch.Tensor]:
+        yield plain(value)
+
+    @service.method
+    def first(sample: Scaled, batch: Batch) -> tuple[float, float]:
+        return sample.values[0].item(), batch.rows[0][0].item()
+
+    @service.raw
+    def added(message, cx):
+        cx.send({"x": on_its_way_to_the_host(int(message)), "echo": cx.arrays["x"]})
+        return b""
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        for call in (channel.bind(plain), channel.bind(awaited), lambda it: next(channel.bind(each)(it))):
+            assert holds(call(value := next(fresh)).T.contiguous().view(torch.float32), value)
+
+        one, other = next(fresh), next(fresh)
+        sample, batch = Scaled(on_its_way_to_the_host(one), "none"), Batch(rows=[on_its_way_to_the_host(other)], step=1)
+        assert channel.bind(first)(sample, batch) == (one, other)
+
+        one, other = next(fresh), next(fresh)
+        reply = channel.call("test.Pinned/added", b"%d" % one, send={"x": on_its_way_to_the_host(other)})
+        assert holds(reply.arrays["x"], one) and holds(reply.arrays["echo"], other)
+
+    assert holds(torch.tensor(ucrpc.freeze({"x": on_its_way_to_the_host(value := next(fresh))})["x"]), value)
+    _, data = _stream_items.encode_item(bytes, ucrpc.Attached(b"", on_its_way_to_the_host(value := next(fresh))))
+    assert holds(torch.frombuffer(bytearray(data), dtype=torch.float32), value)
+
+
+def test_only_the_send_of_a_pinned_tensor_waits_for_a_kernel_and_it_stops_no_loop(size):
+    pinned, target = torch.ones(N).pin_memory(), torch.zeros(N).pin_memory()
+
+    async def main():
+        channel = ucrpc.AsyncChannel(engine.address, timeout=PATIENCE)
+        with pytest.raises(ucrpc.DeadlineExceeded, match="on a device"):
+            await channel.proxy(Engine, NAME, timeout=0.05).load({"w": pinned})
+        await channel.proxy(Engine, NAME).load({"w": torch.full([N], 2.0)})
+        await channel.proxy(Engine, NAME, into={"w": target}).weights()
+
+    with serving("tcp", "workers") as (engine, _, _):
+        engine.state = {"w": torch.zeros(N)}
+        with long_kernel():
+            asyncio.run(main())
+    assert holds(target, 2)
+
+
+@pytest.mark.parametrize("on", [LAST, "cpu"], ids=["device", "host"])
+def test_tensors_that_require_a_gradient_travel_as_their_values(on, size):
+    def parameter(value):
+        return torch.nn.Parameter(full(value).to(on))
+
+    service, served = ucrpc.Service("test.Gradients", typed=True), parameter(0)
+
+    @service.method(into=lambda: {"x": served})
+    def plain(x: torch.Tensor, beside: Scaled) -> torch.Tensor:
+        assert not beside.values.requires_grad
+        output = served.clone()
+        assert output.grad_fn is not None
+        return output
+
+    @service.method
+    async def awaited() -> State:
+        return {"w": served}
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        output = channel.bind(plain)(parameter(3), Scaled(parameter(1), "none"))
+        assert holds(output, 3) and not output.requires_grad
+        channel.bind(awaited, into={"w": (own := parameter(0))})()
+    assert holds(own, 3) and all(it.requires_grad and it.is_leaf for it in (own, served))
+
+
+@pytest.mark.parametrize("workers", [0, 2])
+@pytest.mark.parametrize("has_loop", [False, True])
+def test_the_threads_of_a_server_begin_with_the_device_of_its_maker(workers, has_loop):
+    service, seen = ucrpc.Service("test.Devices", typed=True), []
+
+    def note():
+        seen.append(torch.empty(1, device=FIRST.type).device)
+
+    @contextlib.asynccontextmanager
+    async def on_a_loop(method, cx):
+        note()
+        yield
+
+    @service.method
+    def plain() -> None:
+        note()
+
+    @service.method
+    def each() -> Iterator[None]:
+        yield note()
+
+    async def awaited() -> None:
+        note()
+
+    last = service.method(awaited) if has_loop else plain
+    with torch.accelerator.device_index(LAST.index):
+        server = ucrpc.Server(listen_address("tcp"), service, workers=workers, interceptors=[on_a_loop])
+    with server, connected(server.address) as channel:
+        channel.bind(plain)()
+        list(channel.bind(each)())
+        channel.bind(last)()
+    assert seen == [LAST] * 6
+
+
 def test_a_send_does_not_wait_for_later_work(size, monkeypatch):
     is_queued = threading.Event()
     enter = _copiers._enter
@@ -361,8 +501,7 @@ def test_what_cannot_travel_writes_nothing(size):
     with serving("tcp", "workers") as (engine, channel, remote):
         for wrong, error, text in [
             (full(1)[1:], ucrpc.InvalidArgument, "shape"),
-            (full(1).requires_grad_(), TypeError, "'state.w'.*detach"),
-            (full(1).view(torch.complex64).conj(), TypeError, "resolve_conj"),
+            (full(1).view(torch.complex64).conj(), TypeError, "'state.w'.*resolve_conj"),
             (full(1).view(torch.bits8), TypeError, "as uint8"),
         ]:
             with pytest.raises(error, match=text):
@@ -664,8 +803,7 @@ def test_small_floats_travel_from_and_to_the_host(name):
     with ucrpc.Server(listen_address("tcp"), service) as server:
         got = list(connected(server.address).bind(each)(Batch(rows=sent[:-1], step=1), sent[-1]))
     assert same(dict(enumerate(sent)), dict(enumerate(got))) and {it.dtype for it in got} == {whole.dtype}
-    with pytest.raises(TypeError, match="detach"):
-        ucrpc.freeze({"x": whole.requires_grad_()})
+    assert ucrpc.freeze({"x": whole.requires_grad_()})["x"].tobytes() == bytes(sent[0].view(torch.uint8).numpy())
 
 
 def test_the_program_of_the_manual_runs():

@@ -158,7 +158,6 @@ def test_a_training_run_moves_to_another_process():
 @pytest.mark.parametrize(
     ("tensor", "text"),
     [
-        (torch.ones(2, requires_grad=True), "detach"),
         (torch.ones(2, dtype=torch.complex64).conj(), "conjugate"),
         (torch.ones(2, dtype=torch.complex64).conj().imag, "resolve_neg"),
         (torch.ones(2).to_sparse(), "strided"),

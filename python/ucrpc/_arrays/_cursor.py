@@ -153,7 +153,7 @@ def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:
         elif type(array) is _device.OnDevice:
             yield from map(_DevicePart, _split(array.tensor, most))
         else:
-            yield from map(Part, _split(array, most))
+            yield from map(Part, _split(_device.unwrap(array), most))
 
 
 class Cursor(Iterable[list[Span]]):

@@ -3,10 +3,11 @@
 import sys
 import types
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Self
 
 from .. import _native
 from . import _dlpack, _dtypes
+from ._dtypes import Array
 
 # For each priority, torch hands out the same 32 streams of CUDA in turn. Programs take 0, -1 or the highest, -3.
 _RARE_PRIORITY = -2
@@ -20,14 +21,51 @@ def torch() -> Any:
     return sys.modules["torch"]
 
 
+def _is_tensor(value: Any) -> bool:
+    return isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
+
+
 def is_on_device(value: Any) -> bool:
-    is_tensor = isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
-    if not is_tensor or value.is_cpu or value.is_meta:
+    if not _is_tensor(value) or value.is_cpu or value.is_meta:
         return False
     if not hasattr(torch(), "accelerator"):
         raise TypeError("a tensor on a GPU needs a newer torch: upgrade it, or send tensor.cpu()")
     accelerator = torch().accelerator.current_accelerator()
     return accelerator is not None and accelerator.type == value.device.type
+
+
+def _started_accelerator() -> Any:
+    """The kind of device that the program has begun to use, or `None`. Starting CUDA here would break later forks."""
+    accelerator = getattr(sys.modules.get("torch"), "accelerator", None)
+    kind = None if accelerator is None else accelerator.current_accelerator()
+    module: Any = None if kind is None else torch().get_device_module(kind)
+    return kind if hasattr(module, "is_initialized") and module.is_initialized() else None
+
+
+def current_index() -> int:
+    """The number of this thread's current device. Every thread begins with 0."""
+    return 0 if _started_accelerator() is None else int(torch().accelerator.current_device_index())
+
+
+def inherit(index: int) -> None:
+    """Gives a new thread another's `current_index`. Setting 0 would make a context on a GPU that may not be in use."""
+    if index != 0:
+        torch().accelerator.set_device_index(index)
+
+
+def streams_that_may_fill(value: Any) -> list[Any]:
+    """For a pinned tensor, this thread's current streams that have work left.
+
+    Only pinned memory is written after `copy_` has returned. A tensor does not tell from which device, so all count.
+    """
+    if not _is_tensor(value) or (kind := _started_accelerator()) is None or not value.is_pinned():
+        return []
+
+    indices: Iterable[int] = range(torch().accelerator.device_count())
+    if kind.type == "cuda":
+        # A query would make a context on a GPU that the program has not used.
+        indices = filter(torch()._C._cuda_hasPrimaryContext, indices)
+    return [it for it in map(torch().accelerator.current_stream, indices) if not it.query()]
 
 
 def new_stream(device: Any) -> Any:
@@ -65,9 +103,11 @@ class OnDevice(_native.DeviceArray):
         except KeyError:
             raise TypeError(f"tensors of dtype {tensor.dtype} cannot travel: send a view of them as uint8") from None
 
-        self.tensor = tensor
-        self.stream = torch().accelerator.current_stream(tensor.device)
-        """That of the program, when it passed the tensor."""
+        self.given = tensor
+        self.tensor = tensor.detach() if tensor.requires_grad else tensor
+        self.device = tensor.device
+        self.streams = [torch().accelerator.current_stream(self.device)]
+        """The streams whose queued work may write the tensor: those that were current when the program passed it."""
         self.address: int = tensor.data_ptr()
         self.itemsize = self.dtype.itemsize
         self.shape = tuple(tensor.shape)
@@ -80,9 +120,32 @@ class OnDevice(_native.DeviceArray):
         return OnDevice(self.tensor.clone(memory_format=torch().contiguous_format))
 
 
+class Unfilled(OnDevice):
+    """Stands for an array in pinned memory that is to be sent, while `streams` may still copy into it."""
+
+    def __new__(cls, array: Array, streams: list[Any]) -> Self:
+        return super().__new__(cls, array)
+
+    def __init__(self, array: Array, streams: list[Any]):
+        global in_use
+        in_use = True
+
+        self.given = array
+        self.device = streams[0].device
+        self.streams = streams
+        self.address = array.ctypes.data
+        self.dtype, self.itemsize = array.dtype, array.itemsize
+        self.shape, self.strides = array.shape, array.strides
+        self.size, self.nbytes = array.size, array.nbytes
+
+    def copy(self) -> Any:
+        """Blocks until the array is filled. A queued copy would be wrong, because the program may write it next."""
+        for end in [record_event(it) for it in self.streams]:
+            end.synchronize()
+        return self.given.copy()
+
+
 def _check_plain(tensor: Any) -> None:
-    if tensor.requires_grad:
-        raise TypeError("a tensor that requires a gradient cannot travel: use tensor.detach()")
     if tensor.is_conj() or tensor.is_neg():
         raise TypeError("a lazily conjugated or negated tensor cannot travel: use tensor.resolve_conj().resolve_neg()")
     if tensor.layout != torch().strided or tensor.is_nested:
@@ -92,9 +155,9 @@ def _check_plain(tensor: Any) -> None:
 
 
 def among(arrays: Iterable[object]) -> list[OnDevice]:
-    return [it for it in arrays if type(it) is OnDevice] if in_use else []
+    return [it for it in arrays if isinstance(it, OnDevice)] if in_use else []
 
 
 def unwrap(array: Any) -> Any:
-    """What the program has passed."""
-    return array.tensor if type(array) is OnDevice else array
+    """The tensor or the array that an `OnDevice` stands for. Any other array stays as it is."""
+    return array.given if isinstance(array, OnDevice) else array

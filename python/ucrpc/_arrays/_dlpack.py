@@ -28,6 +28,9 @@ def _export(tensor: Any) -> Any:
     # torch exports the memory of such a view, and loses the sign.
     if hasattr(tensor, "is_neg") and tensor.is_neg():
         raise TypeError("a lazily negated tensor cannot travel: use tensor.resolve_neg()")
+    # Only the values travel.
+    if getattr(tensor, "requires_grad", False):
+        tensor = tensor.detach()
     try:
         return tensor.__dlpack__(max_version=(1, 1))
     except TypeError:

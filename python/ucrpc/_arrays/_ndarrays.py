@@ -9,7 +9,7 @@ import numpy as np
 
 from .. import _native
 from . import _dlpack, _dtypes
-from ._device import OnDevice, is_on_device
+from ._device import OnDevice, Unfilled, is_on_device, streams_that_may_fill
 from ._dtypes import Array
 
 ArrayLike: TypeAlias = (
@@ -18,7 +18,7 @@ ArrayLike: TypeAlias = (
 """Host memory with the buffer protocol or DLPack, such as NumPy's arrays and `bytes`, or torch's tensors anywhere."""
 
 
-def to_array(value: Any) -> Array:
+def to_array(value: Any, is_target: bool = False) -> Array:
     """An array that shares the memory of `value`, or an `OnDevice` in its place."""
     if type(value) is np.ndarray:
         return value
@@ -29,14 +29,19 @@ def to_array(value: Any) -> Array:
     try:
         return np.asarray(memoryview(value))
     except (TypeError, BufferError):
-        if type(value) is OnDevice:
+        if isinstance(value, OnDevice):
             return cast(Array, value)
         if not hasattr(value, "__dlpack__"):
             raise TypeError(f"{type(value).__name__} has neither the buffer protocol nor DLPack") from None
-    return cast(Array, OnDevice(value)) if is_on_device(value) else _dlpack.to_array(value)
+    if is_on_device(value):
+        return cast(Array, OnDevice(value))
+
+    on_host = _dlpack.to_array(value)
+    streams = [] if is_target else streams_that_may_fill(value)
+    return cast(Array, Unfilled(on_host, streams)) if streams else on_host
 
 
-def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:
+def to_arrays(values: Mapping[str, ArrayLike], are_targets: bool = False) -> dict[str, Array]:
     if type(values) is not dict and not isinstance(values, Mapping):
         raise TypeError(f'arrays have names, as in {{"x": x}}, but this is a {type(values).__name__}')
     arrays = {}
@@ -44,7 +49,7 @@ def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:
         if not isinstance(name, str):
             raise TypeError(f"the name of an array must be a str, not {name!r}")
         try:
-            arrays[name] = to_array(value)
+            arrays[name] = to_array(value, are_targets)
             _dtypes.name_of(arrays[name].dtype)
         except TypeError as error:
             raise TypeError(f"array {name!r}: {error}") from None

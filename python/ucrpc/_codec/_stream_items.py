@@ -6,7 +6,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 from .. import _native
 from .._arrays import _ndarrays
-from .._arrays._device import OnDevice
+from .._arrays._device import OnDevice, Unfilled
 from .._arrays._ndarrays import ArrayLike
 from .._core._file import File
 
@@ -68,7 +68,9 @@ def _to_attachment(data: ArrayLike | File) -> object:
         return data
 
     [array] = _ndarrays.to_arrays({"data": data}).values()
-    if isinstance(array, OnDevice):
+    if isinstance(array, Unfilled):
+        array = array.copy()
+    elif isinstance(array, OnDevice):
         raise TypeError("the attachment of a stream's message must be on the host: copy the tensor there")
     return array if _ndarrays.needs_no_snapshot(array) else _native.copy_of([_ndarrays.packed(array)])
 

@@ -26,7 +26,7 @@ import numpy as np
 from .. import _native
 from .._arrays import _arrow, _dlpack, _dtypes, _ndarrays
 from .._arrays._cursor import have_same_bytes
-from .._arrays._device import OnDevice
+from .._arrays._device import OnDevice, Unfilled
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from . import _json, _unset
@@ -37,7 +37,7 @@ from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
-_UNCHANGED = (*_BYTES, np.ndarray, OnDevice)
+_UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 # Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
 

@@ -28,13 +28,13 @@ _LOOK_AGAIN = 0.01
 
 def wait_for_writers(sources: Iterable[object], check: Check) -> Steps[None]:
     """Waits for what the streams have queued on which the program has passed these tensors."""
-    streams = {it.stream for it in _device.among(sources)}
+    streams = {stream for it in _device.among(sources) for stream in it.streams}
     yield from _wait([_copiers.waiters(it.device).for_stream(it) for it in streams], check)
 
 
 def wait_for_readers(targets: Iterable[object], check: Check) -> Steps[None]:
     """Waits for the whole devices of these tensors, because nobody knows which streams still use them."""
-    devices = {it.tensor.device for it in _device.among(targets)}
+    devices = {it.device for it in _device.among(targets)}
     yield from _wait([_copiers.waiters(it).for_device() for it in devices], check)
 
 
@@ -60,7 +60,7 @@ def _ends_within(event: _native.Receiver, seconds: float) -> Steps[bool]:
 def device_of(arrays: Iterable[object]) -> Any:
     """One of their devices, or `None` if all are on the host."""
     found = _device.among(arrays)
-    return found[0].tensor.device if found else None
+    return found[0].device if found else None
 
 
 def copy(targets: Sequence[Any], sources: Sequence[Any], check: Check = lambda: None) -> Steps[None]:
@@ -85,7 +85,7 @@ def to_host(arrays: Sequence[Any], check: Check = lambda: None) -> Steps[list[An
     yield from copy(copies, sources, check)
 
     replacements = iter(copies)
-    return [next(replacements) if type(it) is _device.OnDevice else it for it in arrays]
+    return [next(replacements) if isinstance(it, _device.OnDevice) else it for it in arrays]
 
 
 def _slots_of(block: _pinned.Block, device: Any) -> Steps[_native.Slots]:

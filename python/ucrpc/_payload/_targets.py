@@ -27,7 +27,7 @@ def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
 
 
 def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
-    targets = _ndarrays.to_arrays(into)
+    targets = _ndarrays.to_arrays(into, are_targets=True)
     for name, array in targets.items():
         if not array.flags.writeable:
             raise ValueError(f"into[{name!r}] is read-only")
@@ -39,7 +39,7 @@ def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
 def to_buffer(into: Any) -> dict[str, Array]:
     """The target for `into=buffer`, which is one array of all its bytes."""
     try:
-        target = _ndarrays.to_array(into)
+        target = _ndarrays.to_array(into, is_target=True)
     except TypeError as error:
         raise TypeError(f'into takes a buffer, or arrays with names as in {{"x": x}}: {error}') from None
     if not isinstance(target, np.ndarray):

@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 from .. import _native
 from .._core._errors import Cancelled
 from .._core._reactor import call_on
-from .._core._threads import new_lock, start_thread
+from .._core._threads import new_lock
 from ._call import check_alive
 
 T = TypeVar("T")
@@ -111,7 +111,8 @@ class AsyncBridge(Generic[T]):
 class SpareLoop:
     """An event loop on a thread of its own, which starts when it is first needed."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_thread: Callable[[str, Callable[[], None]], object]):
+        self._start_thread = start_thread
         self._lock = new_lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._released = asyncio.Event()
@@ -123,7 +124,7 @@ class SpareLoop:
                 raise Cancelled("the server has closed")
             if self._loop is None:
                 loop = asyncio.new_event_loop()
-                start_thread("ucrpc-loop", lambda: self._run(loop))
+                self._start_thread("ucrpc-loop", lambda: self._run(loop))
                 self._loop = loop
             return self._loop
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, 
 from typing import Any, TypeAlias, TypedDict
 
 from .. import _native
+from .._arrays import _device
 from .._codec._decorators import is_async
 from .._core import _logging
 from .._core._errors import ResourceExhausted
@@ -154,7 +155,8 @@ class Plan:
         self._plain: list[Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]] = [
             functools.partial(self._start_thread, it) if it.has_stream else it.serve for it in self.handlers
         ]
-        self.spare_loop = SpareLoop()
+        self._device_index = _device.current_index()
+        self.spare_loop = SpareLoop(self._start_on_device)
         self.loop: Callable[[], asyncio.AbstractEventLoop] = self.spare_loop.get
         """Gives the loop for the async interceptors and `into` of plain handlers."""
 
@@ -189,7 +191,20 @@ class Plan:
         """Starts a thread that the server waits for when it closes."""
         with self._spawning:
             self._threads = [it for it in self._threads if it.is_alive()]
-            self._threads.append(start_thread(name, run))
+            self._threads.append(self._start_on_device(name, run))
+
+    def _start_on_device(self, name: str, run: Callable[[], None]) -> Thread:
+        """Starts a thread with torch's current device of the thread that has made the server."""
+
+        def begin() -> None:
+            try:
+                _device.inherit(self._device_index)
+            except RuntimeError:
+                # The handlers will meet the same fault. Without this thread, their callers would get no answer.
+                _logging.log.exception("a thread of the server cannot use device %d", self._device_index)
+            run()
+
+        return start_thread(name, begin)
 
     def running_thread(self) -> Thread | None:
         with self._spawning:
