@@ -113,8 +113,9 @@ std::function<void()> elementwise_work(string_view name, void **arguments) {
         return [=, to = argument<char *>(arguments, 2)] { fill(bytes_at(to), count, value); };
     }
 
-    if (is_strided && has(name, "direct_copy_kernel")) {
-        return [=, layout = argument<Layout>(arguments, 1), size = size_after(name, INNER_LAMBDA)] {
+    bool copies_float8 = has(name, "float8_copy_kernel") && has(name, "Float8_");
+    if (is_strided && (copies_float8 || has(name, "direct_copy_kernel"))) {
+        return [=, layout = argument<Layout>(arguments, 1), size = copies_float8 ? 1 : size_after(name, INNER_LAMBDA)] {
             for (size_t index = 0; index < count; index++) {
                 auto [to, from] = layout.element(index);
                 memmove(to, from, size);
