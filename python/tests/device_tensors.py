@@ -6,6 +6,7 @@ import dataclasses
 import itertools
 import os
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -16,7 +17,7 @@ import pydantic
 import pytest
 import test_ownership
 import torch
-from accelerator import FIRST, LAST, another_stream, delay, long_kernel
+from accelerator import FIRST, IS_CUDA, LAST, another_stream, delay, long_kernel
 from support import HERE, PATIENCE, listen_address, run, start_script, until
 from test_cancellation import eventually
 from test_manual import blocks
@@ -809,3 +810,32 @@ def test_small_floats_travel_from_and_to_the_host(name):
 def test_the_program_of_the_manual_runs():
     [program] = blocks("docs/gpu.md", "python,gpu")
     exec(program.replace('"cuda"', f'"{FIRST}"'), {})
+
+
+def report(*names, fault=""):
+    """The exit code of `python -m ucrpc.gpucheck`, and the rest of each line by its first word."""
+    command = [sys.executable, HERE / "device_report.py", "--quick", *names]
+    done = subprocess.run(command, env=os.environ | {"PLANTED_FAULT": fault}, stdout=subprocess.PIPE, text=True)
+    print(done.stdout)
+    return done.returncode, {words[0]: words[1:] for line in done.stdout.splitlines() if (words := line.split())}
+
+
+def test_the_command_for_real_gpus_passes_and_measures():
+    checks = ["forms", "late-kernels", "pinned", "gradients", "paused-peer", "killed-receiver", "killed-sender"]
+    checks += ["long-kernel", "capture", "gpu-memory"] if IS_CUDA else []
+    checks += ["second-gpu"] if IS_CUDA and LAST != FIRST else []
+    rows = ["ucrpc", "ucrpc-tcp", "copy-to-host"]
+    code, lines = report(*checks, *rows, "huge", "small-result")
+
+    assert code == 0 and {name: lines[name][0] for name in checks} == dict.fromkeys(checks, "ok:")
+    assert lines["huge"][:2] == ["NOT", "RUN:"] and lines["small-result"].count("µs") == 2
+    assert all(len(lines[name]) == 3 and float(lines[name][0].replace(",", "")) > 0 for name in rows)
+
+
+@pytest.mark.parametrize(
+    ("fault", "names"),
+    [("wait_for_writers", ["late-kernels", "pinned"]), ("wait_for_readers", ["late-kernels"]), ("copy", ["ucrpc"])],
+)
+def test_the_command_for_real_gpus_finds_a_planted_fault(fault, names):
+    code, lines = report(*names, fault=fault)
+    assert code == 1 and all("FAILED:" in lines[name] for name in names)

@@ -10,7 +10,7 @@ import pytest
 
 import ucrpc
 
-# Each may import only those before it. The other modules at the top, and the generator, come after them all.
+# Each may import only those before it. The other modules at the top, and the two commands, come after them all.
 LAYERS = ["_native", "_core", "_arrays", "_gpu", "_codec", "_payload", "_server", "_client"]
 MAX_TOP_MODULES = 6
 
@@ -56,7 +56,7 @@ def faults(sources: dict[str, str]) -> Iterator[str]:
         yield from (f"{module} imports upwards: {it}" for it in graph[module] if rank(it) > rank(module))
 
         _, layer, *inner = module.split(".")
-        if inner and layer not in (*LAYERS, "gen"):
+        if inner and layer not in (*LAYERS, "gen", "gpucheck"):
             yield f"{module} is in no known layer"
         if inner == ["__init__"] and (names or not ast.get_docstring(ast.parse(source))):
             yield f"{module} must have a docstring and no imports"
