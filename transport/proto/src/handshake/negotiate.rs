@@ -407,16 +407,10 @@ pub fn compatible_on_one_path(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), Fa
     if minor(ours) != minor(theirs) {
         return Err(FallbackReason::VersionMismatch { ours: version(ours), theirs: version(theirs) });
     }
-    if settings_hash(ours) != settings_hash(theirs) {
+    if ours.fingerprint != theirs.fingerprint {
         return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
     }
     Ok(())
-}
-
-/// The hash of the values that a side's UCX uses. A peer may state it in a word `uses=`, which then replaces the fingerprint.
-fn settings_hash(info: &UcxInfo) -> u64 {
-    let stated = info.settings.split(' ').find_map(|word| u64::from_str_radix(word.strip_prefix("uses=")?, 16).ok());
-    stated.unwrap_or(info.fingerprint)
 }
 
 fn rails(info: &UcxInfo) -> impl Iterator<Item = &str> {
