@@ -61,10 +61,8 @@ impl Caller {
         let Some(path) = text.strip_prefix('@') else { return Ok(Some(Bytes::from(text.clone()))) };
         let read = std::fs::read(path);
         let bytes = read.map_err(|e| Failure::new(Exit::Failed, format!("cannot read {path}: {e}")))?;
-        let text = without_mark(&bytes);
-        // Editors end a file with line breaks, which no token contains.
-        let end = text.iter().rposition(|byte| !b"\r\n".contains(byte)).map_or(0, |last| last + 1);
-        Ok(Some(Bytes::copy_from_slice(&text[..end])))
+        // Editors put white space around a token. `ucblk` drops it too, so both can read the same file.
+        Ok(Some(Bytes::copy_from_slice(without_mark(&bytes).trim_ascii())))
     }
 
     pub(crate) fn metadata(&self) -> Result<Metadata, Failure> {

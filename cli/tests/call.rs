@@ -374,7 +374,7 @@ fn call_and_press_show_their_credentials_and_metadata() {
         assert_eq!(said.code, Some(0), "{}", said.err);
         let said = run(&[["--credentials", &format!("@{file}")], metadata].concat());
         assert_eq!(said.code, Some(0), "{}", said.err);
-        let windows = bed.write("token.txt", format!("\u{feff}{TOKEN}\r\n\r\n").as_bytes());
+        let windows = bed.write("token.txt", format!("\u{feff} {TOKEN} \r\n\t\r\n").as_bytes());
         let said = run(&[["--credentials", &format!("@{windows}")], metadata].concat());
         assert_eq!(said.code, Some(0), "{}", said.err);
         let said = run(&metadata);
