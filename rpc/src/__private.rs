@@ -25,6 +25,7 @@ pub use crate::mux::{BatchControl, PrpcFramer};
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::service::Registry;
 pub use crate::side::{force_flows, skip_side_pauses};
+pub use crate::status::details::{KEY as DETAILS_KEY, with_text as details_with_text};
 pub use crate::streaming::attachments::{Extra, expand, poll_attached, send_queued};
 pub use crate::streaming::files::unattached_message;
 pub use crate::streaming::message_batch::MessageBatch;

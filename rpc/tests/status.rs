@@ -102,6 +102,9 @@ fn details_have_the_bytes_of_googles_status() {
     let status = status.with_detail(&"second".to_owned()).with_detail(&vec![0_u8; Metadata::MAX_ENTRY]);
     assert_eq!((status.detail(), status.detail()), (Some(delay), Some("second".to_owned())));
     assert_eq!(status.detail::<Vec<u8>>(), None, "it is too long");
+    let omitted = status.clone().with_metadata("long", vec![0; Metadata::MAX_ENTRY]);
+    assert_eq!(omitted.metadata().get("ucrpc-omitted"), Some("google.protobuf.BytesValue,long"));
+    assert_eq!(Status::aborted("x".repeat(Metadata::MAX_ENTRY)).with_detail(&delay).detail(), Some(delay));
     let damaged = status.with_metadata("grpc-status-details-bin", &expected[..20]);
     assert_eq!(damaged.detail::<prost_types::Duration>(), None);
 }

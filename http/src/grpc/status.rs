@@ -7,9 +7,12 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
-use ucrpc_rpc::{Code, GrpcCode, Origin, Status};
+use ucrpc_rpc::{
+    __private::{DETAILS_KEY, details_with_text},
+    Code, GrpcCode, Origin, Status,
+};
 
-use crate::call::headers::{self, ERROR_CODE, read_metadata, write_error};
+use crate::call::headers::{self, ERROR_CODE, read_metadata, write_entry, write_error};
 
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
@@ -34,10 +37,22 @@ pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
     };
     trailers.insert(&STATUS, (status.kind() as u16).into());
     write_error(status, trailers);
-    let room = room_beside(trailers).map_or(SHORT_TEXT, |room| room.min(MAX_TEXT));
-    if let Some(text) = escaped(status.message(), room) {
-        trailers.insert(&MESSAGE, text);
+    let has_details = replace_details(status, "", trailers);
+    let text = fitting(status.message(), room_beside(trailers).unwrap_or(SHORT_TEXT), has_details);
+    if !text.is_empty()
+        && let Ok(escaped) = HeaderValue::try_from(utf8_percent_encode(text, ESCAPED).to_string())
+    {
+        trailers.insert(&MESSAGE, escaped);
+        replace_details(status, text, trailers);
     }
+}
+
+/// Makes the details of `status` repeat this `text`. Returns false if it has none.
+fn replace_details(status: &Status, text: &str, trailers: &mut HeaderMap) -> bool {
+    details_with_text(status, text).is_some_and(|details| {
+        trailers.remove(DETAILS_KEY);
+        write_entry(DETAILS_KEY.as_bytes(), &details, trailers).is_ok()
+    })
 }
 
 /// Returns how much of the size limit for headers or trailers `metadata` leaves free.
@@ -56,19 +71,17 @@ pub(super) fn room_beside(metadata: &HeaderMap) -> Option<usize> {
     ROOM.checked_sub(bytes)
 }
 
-/// As many whole characters as fit into `room` bytes.
-fn escaped(text: &str, room: usize) -> Option<HeaderValue> {
-    let mut out = String::new();
-    for letter in text.chars() {
-        let before = out.len();
-        out.extend(utf8_percent_encode(letter.encode_utf8(&mut [0; 4]), ESCAPED));
-        if out.len() > room {
-            out.truncate(before);
-            break;
-        }
-    }
+/// As many whole characters as fit into `room` bytes when they are escaped. If the text `is_repeated` in the details, it also takes room
+/// there, in base64.
+fn fitting(text: &str, room: usize, is_repeated: bool) -> &str {
+    let mut escaped = 0;
+    let excess = text.char_indices().find(|(at, letter)| {
+        escaped += utf8_percent_encode(letter.encode_utf8(&mut [0; 4]), ESCAPED).map(str::len).sum::<usize>();
+        let copy = if is_repeated { (at + letter.len_utf8()).div_ceil(3) * 4 } else { 0 };
+        escaped > MAX_TEXT || escaped + copy > room
+    });
     // HTTP/2 allows no spaces around a value.
-    HeaderValue::from_str(out.trim()).ok().filter(|value| !value.is_empty())
+    text[..excess.map_or(text.len(), |(at, _)| at)].trim_matches(' ')
 }
 
 /// The end of a call. `None` if these headers have no status.
@@ -89,4 +102,27 @@ pub(crate) fn read(trailers: &HeaderMap) -> Option<Result<(), Status>> {
     // gRPC does not say whether a handler has run.
     let origin = if code == GrpcCode::Unimplemented { Origin::Server } else { Origin::Handler };
     Some(Err(status.with_all_metadata(metadata).with_origin(origin)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_repeat_the_text_that_is_sent_and_both_fit() {
+        for text in ["short", "", " ", " spaces around ", &"д".repeat(700), &"in a frame\n".repeat(4000)] {
+            for size in [1, 5000] {
+                let status = Status::not_found(text.to_owned()).with_detail(&vec![7_u8; size]);
+                let mut trailers = HeaderMap::new();
+                write(&Err(status.clone()), &mut trailers);
+                let arrived = read(&trailers).unwrap().unwrap_err();
+                let expected = details_with_text(&status, arrived.message()).unwrap();
+                assert_eq!(arrived.metadata().get_bytes(DETAILS_KEY).unwrap(), &expected);
+                assert!(
+                    text.trim().starts_with(arrived.message()) && arrived.message().len() >= text.trim().len().min(200)
+                );
+                assert!(headers::size(&trailers) < 8 << 10);
+            }
+        }
+    }
 }
