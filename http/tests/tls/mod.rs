@@ -123,3 +123,33 @@ fn curl_and_openssl_hear_why_tls_refuses_them() {
     }
     bed.wait_for_metric("{result=\"failed\"} 6\n");
 }
+
+#[cfg(feature = "grpc")]
+#[test]
+fn a_grpc_connection_loses_an_authority_that_was_removed() {
+    use ucrpc_rpc::{call::MethodName, client::Call};
+
+    let folder = tempfile::tempdir().unwrap();
+    let ours = Authority::new("ours");
+    let theirs = Authority::new("theirs");
+    let own = ours.issue(&["127.0.0.1"]);
+    let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust(theirs.write(folder.path())).unwrap();
+    let server = builder().protocol(Http::new().grpc(true)).tls(tls).reauthenticate(Duration::from_millis(20));
+    let server = server.start().unwrap();
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    let ada = theirs.issue(&["ada"]);
+    let tls = Tls::from_pem(&ada.certificate, &ada.key).unwrap().trust(ours.write(elsewhere.path())).unwrap();
+    let channel = ucrpc_http::GrpcChannel::builder(socket_address(&server).to_string()).tls(tls);
+    let channel = channel.connect_lazy().unwrap();
+    let say = || {
+        let call =
+            Call::<_, _, String>::new(channel.clone(), MethodName::from_static("demo.Echo", "Say"), "a".to_owned());
+        call.timeout(Duration::from_secs(20)).blocking()
+    };
+    say().unwrap();
+
+    ours.write(folder.path());
+    Wait::up_to(Duration::from_secs(60)).blocking("the client is refused", || say().is_err());
+    assert!(say().is_err());
+}

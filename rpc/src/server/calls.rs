@@ -17,7 +17,7 @@ use super::execution::handlers::Site;
 use super::execution::turns::Turn;
 use super::execution::workers::Stage;
 use super::method_id::MethodRef;
-use super::metrics::monitor::Monitor;
+use super::metrics::monitor::{Monitor, Stay};
 use super::metrics::stats::count;
 use super::shared::ServerInner;
 use super::slot::CallSlot;
@@ -41,6 +41,7 @@ struct Client {
     peer: Arc<Peer>,
     dispatcher: Dispatcher,
     unread: Arc<Unread>,
+    connection: Option<Arc<Stay>>,
 }
 
 impl Monitor {
@@ -53,6 +54,7 @@ impl Monitor {
             peer: Arc::new(Peer::new(&self.server.life, connection, self.server.limits.max_body_size)),
             dispatcher: dispatcher.clone(),
             unread: Unread::new(self.server.clone(), dispatcher.clone()),
+            connection: self.connection.clone(),
         }))
     }
 }
@@ -83,9 +85,12 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// Why the authenticator has refused the caller, or [`ERPCTIMEDOUT`](Code::ERPCTIMEDOUT).
+    /// Why the authenticator has refused the caller, why its certificate is no longer trusted, or [`ERPCTIMEDOUT`](Code::ERPCTIMEDOUT).
     pub async fn authenticate(&self, heading: &Heading) -> Result<Arc<Peer>, Status> {
-        let Client { server, peer, dispatcher, .. } = &*self.0;
+        let Client { server, peer, dispatcher, connection, .. } = &*self.0;
+        if let Some(refusal) = connection.as_ref().and_then(|own| own.refusal.get()) {
+            return Err(self.refuse(refusal.clone()));
+        }
         let mut peer = peer.clone();
         if server.authenticator.is_some() {
             let asking =

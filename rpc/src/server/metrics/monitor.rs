@@ -1,6 +1,6 @@
 //! What a server does, for monitoring.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use ucrpc_transport::{Dispatcher, Observer, Tls, TlsStats};
@@ -8,11 +8,11 @@ use ucrpc_transport::{Dispatcher, Observer, Tls, TlsStats};
 use super::activity::{Activity, STEP};
 use super::latency::MethodLatency;
 use super::stats::ServerStats;
-use crate::Service;
 use crate::alarm::until;
 use crate::call::shutdown::{Life, ServerPhase, Stopping};
 use crate::place::Place;
 use crate::server::shared::ServerInner;
+use crate::{Service, Status};
 
 /// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running,
 /// but its services are not dropped before it.
@@ -22,8 +22,16 @@ pub struct Monitor {
     pub(in crate::server) place: Place,
     /// Counts the monitors that the application has. `None` for those of the server's own tasks.
     pub(in crate::server) _lent: Option<Arc<()>>,
-    /// The phase of the connection that a protocol serves with this monitor, if that has a maximum age.
-    pub(in crate::server) connection: Option<Arc<Life>>,
+    /// The connection that a protocol serves with this monitor, if that has a maximum age or a client certificate.
+    pub(in crate::server) connection: Option<Arc<Stay>>,
+}
+
+/// The state of one connection that may have to end before its server.
+#[derive(Default)]
+pub(in crate::server) struct Stay {
+    pub(in crate::server) life: Arc<Life>,
+    /// Set when the client's certificate is no longer trusted.
+    pub(in crate::server) refusal: OnceLock<Status>,
 }
 
 impl Monitor {
@@ -99,9 +107,9 @@ impl Monitor {
     /// A future that is ready when the server begins to stop.
     ///
     /// With a [maximum age](crate::server::ServerBuilder::max_connection_age), the monitor that a protocol gets with a connection also makes
-    /// it ready when that connection has reached the age, or has ended.
+    /// it ready when that connection has reached the age, or has ended. So does a client certificate that is no longer trusted.
     pub fn stopping(&self) -> Stopping {
-        Stopping::new(Some(self.connection.as_ref().unwrap_or(&self.server.life)))
+        Stopping::new(Some(self.connection.as_ref().map_or(&self.server.life, |own| &own.life)))
     }
 
     /// What the server has done since its start.
