@@ -19,7 +19,7 @@ pub(crate) fn spell_out(file: &mut FileDescriptorProto, declared: &[u8]) -> Resu
     let mut closed = Vec::new();
     file.syntax = Some("proto3".to_owned());
     spell_out_fields(&mut file.extension, &of_file.extension, chosen, &[]);
-    note_closed(&package, &file.enum_type, &of_file.enum_type, chosen, &mut closed);
+    spell_out_enums(&package, &mut file.enum_type, &of_file.enum_type, chosen, &mut closed);
     for (message, features) in file.message_type.iter_mut().zip(&of_file.message_type) {
         spell_out_message(&package, message, features, chosen, &mut closed);
     }
@@ -43,7 +43,7 @@ fn spell_out_message(
     let maps: Vec<_> = entries.map(|entry| format!("{name}.{}", entry.name())).collect();
     spell_out_fields(&mut message.field, &features.field, chosen, &maps);
     spell_out_fields(&mut message.extension, &features.extension, chosen, &[]);
-    note_closed(&name, &message.enum_type, &features.enum_type, chosen, closed);
+    spell_out_enums(&name, &mut message.enum_type, &features.enum_type, chosen, closed);
     for (inner, features) in message.nested_type.iter_mut().zip(&features.nested_type) {
         spell_out_message(&name, inner, features, chosen, closed);
     }
@@ -76,14 +76,20 @@ fn spell_out_field(field: &mut FieldDescriptorProto, features: Features) {
     }
 }
 
-fn note_closed(
+/// prost's types have no field for the string that a value chooses for JSON, so that becomes a reserved name, which `ucrpc-json` reads.
+fn spell_out_enums(
     scope: &str,
-    enums: &[EnumDescriptorProto],
+    enums: &mut [EnumDescriptorProto],
     features: &[OfEnum],
     outside: Features,
     closed: &mut Vec<String>,
 ) {
-    for (one, features) in enums.iter().zip(features) {
+    for (one, features) in enums.iter_mut().zip(features) {
+        let strings = one.value.iter().zip(&features.value).filter_map(|(value, declared)| {
+            let string = declared.options.as_ref()?.json.as_ref()?.string.as_ref()?;
+            Some(format!("#json:{}={string}", value.name()))
+        });
+        one.reserved_name.extend(strings);
         if outside.with(features.options.and_then(|options| options.features)).enum_type == Some(CLOSED) {
             closed.push(format!("{scope}.{}", one.name()));
         }
@@ -164,6 +170,8 @@ struct MessageOptions {
 
 #[derive(Message)]
 struct OfEnum {
+    #[prost(message, repeated, tag = "2")]
+    value: Vec<OfValue>,
     #[prost(message, optional, tag = "3")]
     options: Option<EnumOptions>,
 }
@@ -172,6 +180,25 @@ struct OfEnum {
 struct EnumOptions {
     #[prost(message, optional, tag = "7")]
     features: Option<Features>,
+}
+
+#[derive(Message)]
+struct OfValue {
+    #[prost(message, optional, tag = "3")]
+    options: Option<ValueOptions>,
+}
+
+#[derive(Message)]
+struct ValueOptions {
+    /// The extension `pb.enumvalue.json`.
+    #[prost(message, optional, tag = "998")]
+    json: Option<JsonOptions>,
+}
+
+#[derive(Message)]
+struct JsonOptions {
+    #[prost(string, optional, tag = "1")]
+    string: Option<String>,
 }
 
 #[derive(Message)]

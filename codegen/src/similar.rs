@@ -5,7 +5,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Label};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, field_descriptor_proto::Label,
+};
 
 use crate::{
     file::File,
@@ -60,12 +62,18 @@ pub(crate) fn restore(compiled: &mut FileDescriptorProto, parsed: &FileDescripto
 /// The file as the conversion of JSON reads it.
 ///
 /// One with an edition, or with names that are too similar, becomes proto2. There, `proto3_optional = false` marks the fields without
-/// presence. Fields that share a JSON name get their own names instead.
+/// presence, and the reserved name `#open` the enums that take any number. Fields that share a JSON name get their own names instead.
 pub(crate) fn for_json(file: &File) -> FileDescriptorProto {
     let mut proto = file.proto.clone();
     if file.has_edition || is_too_similar_for_proto3(&proto) {
         proto.syntax = None;
         walk::change_fields(&mut proto, say_what_proto3_implies);
+        let mark_open = |scope: &str, enums: &mut [EnumDescriptorProto]| {
+            let open = enums.iter_mut().filter(|one| !file.closed_enums.contains(&format!("{scope}.{}", one.name())));
+            open.for_each(|one| one.reserved_name.push("#open".to_owned()));
+        };
+        mark_open(&walk::At::package(&file.proto).name, &mut proto.enum_type);
+        walk::change_messages(&mut proto, |at, message| mark_open(&at.name, &mut message.enum_type));
     }
     walk::change_messages(&mut proto, |_, message| while use_own_names(message) {});
     proto

@@ -276,3 +276,23 @@ fn a_build_script_names_a_file_in_any_way_and_watches_only_what_it_has_read() {
     assert!(build(&absolute("api/base.proto"), "api").contains("=api/base.proto\n"), "a link counts by its own name");
     assert!(build("shared/base.proto", "api").contains("refused: shared/base.proto is not in any include path: api"));
 }
+
+#[test]
+fn json_learns_the_open_enums_of_an_edition_and_the_strings_of_their_values() {
+    fn record(number: u32, parts: &[&[u8]]) -> Vec<u8> {
+        let mut record = Vec::new();
+        prost::encoding::bytes::encode(number, &parts.concat(), &mut record);
+        record
+    }
+    // The first enum has `ON = 0 [(pb.enumvalue.json).string = "a=b"]`, and the second `features.enum_type = CLOSED`.
+    let chosen = record(3, &[&record(998, &[&record(1, &[b"a=b"])])]);
+    let open = record(5, &[&record(1, &[b"Open"]), &record(2, &[&record(1, &[b"ON"]), b"\x10\x00", &chosen])]);
+    let features = record(3, &[&record(7, &[b"\x10\x02"])]);
+    let closed = record(5, &[&record(1, &[b"Closed"]), &record(2, &[&record(1, &[b"OFF"]), b"\x10\x00"]), &features]);
+    let set = record(1, &[&record(1, &[b"a.proto"]), &open, &closed, &record(12, &[b"editions"])]);
+
+    let files = Files::new(&[("a.binpb", &set)]);
+    let read = ucrpc_build::__private::read_for_json(&[files.path("a.binpb")], &[]).unwrap();
+    let notes: Vec<_> = read.file[0].enum_type.iter().map(|one| one.reserved_name.join(" ")).collect();
+    assert_eq!(notes, ["#json:ON=a=b #open", ""]);
+}

@@ -240,8 +240,8 @@ impl Http {
         self
     }
 
-    /// Ignores what brpc ignores: a query in the URL, unknown fields, and all but the last value of a repeated key. Canonical JSON
-    /// still refuses the last two. Default: no.
+    /// Ignores what brpc ignores: a query in the URL, unknown fields, unknown values of enums, and all but the last value of a
+    /// repeated key. Canonical JSON still refuses all but the query. Default: no.
     ///
     /// A call with a misspelt field then runs as if the caller had left that field out.
     #[must_use]

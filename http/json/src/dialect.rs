@@ -5,7 +5,8 @@
 pub enum Dialect {
     /// Names are as in the `.proto` file, and 64-bit integers are numbers.
     Brpc,
-    /// As `Brpc`, but unknown fields are ignored, and the last value of a repeated key counts. All others refuse both.
+    /// As `Brpc`, but unknown fields and unknown values of enums are ignored, and the last value of a repeated key counts. All others
+    /// refuse these.
     Lenient,
     /// Names are in camel case, and 64-bit integers are strings.
     Protobuf,

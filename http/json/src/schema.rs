@@ -8,7 +8,7 @@ pub(crate) mod pools;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use prost::encoding::WireType;
-use prost_reflect::{DescriptorPool, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, MessageDescriptor};
+use prost_reflect::{DescriptorPool, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, MessageDescriptor, Syntax};
 use rustc_hash::FxHashMap;
 
 use crate::dialect::Dialect;
@@ -250,22 +250,48 @@ pub(crate) struct Enum {
     pub(crate) full_name: Box<str>,
     /// It is `google.protobuf.NullValue`, whose form is `null`.
     pub(crate) is_null: bool,
+    /// It takes only its declared numbers.
+    is_closed: bool,
     pub(crate) default: i32,
     pub(crate) numbers: FxHashMap<Box<str>, i32>,
-    pub(crate) names: FxHashMap<i32, Box<str>>,
+    names: FxHashMap<i32, Box<str>>,
+    /// The strings that values have chosen for JSON, as edition 2026 allows.
+    chosen: FxHashMap<i32, Box<str>>,
 }
 
 impl Enum {
     fn new(descriptor: &EnumDescriptor) -> Self {
         // Of the aliases for a number, prost-reflect chooses the one that is written.
-        let written = descriptor.values().filter_map(|value| descriptor.get_value(value.number()));
+        let written = || descriptor.values().filter_map(|value| descriptor.get_value(value.number()));
+        // prost-reflect takes no editions, so `ucrpc-build` notes their features as reserved names: `#open`, and `#json:NAME=STRING`.
+        let is_open = descriptor.reserved_names().any(|note| note == "#open");
+        let strings = descriptor.reserved_names().filter_map(|note| note.strip_prefix("#json:")?.split_once('='));
+        let strings: FxHashMap<_, _> = strings.collect();
+        let by_string =
+            descriptor.values().filter_map(|value| Some(((*strings.get(value.name())?).into(), value.number())));
+        let by_name = descriptor.values().map(|value| (value.name().into(), value.number()));
         Self {
             full_name: descriptor.full_name().into(),
             is_null: descriptor.full_name() == NULL_VALUE,
+            is_closed: descriptor.parent_file().syntax() == Syntax::Proto2 && !is_open,
             default: descriptor.default_value().number(),
-            numbers: descriptor.values().map(|value| (value.name().into(), value.number())).collect(),
-            names: written.map(|value| (value.number(), value.name().into())).collect(),
+            numbers: by_string.chain(by_name).collect(),
+            names: written().map(|value| (value.number(), value.name().into())).collect(),
+            chosen: written()
+                .filter_map(|value| Some((value.number(), (*strings.get(value.name())?).into())))
+                .collect(),
         }
+    }
+
+    /// Returns true if a field of this type can have `number`.
+    pub(crate) fn takes(&self, number: i32) -> bool {
+        !self.is_closed || self.names.contains_key(&number)
+    }
+
+    /// The string that `dialect` writes for a declared number.
+    pub(crate) fn name(&self, number: i32, dialect: Dialect) -> Option<&str> {
+        let chosen = self.chosen.get(&number).filter(|_| !dialect.is_brpc());
+        chosen.or_else(|| self.names.get(&number)).map(|name| &**name)
     }
 }
 

@@ -152,6 +152,20 @@ fn only_the_lenient_dialect_reads_other_values_than_were_written() {
         (r#"{"longName":"a","long_name":"b"}"#, r#"{"longName":"b"}"#, "long_name is given twice"),
         (r#"{"byNumber":{"1":0,"1.0":1}}"#, r#"{"byNumber":{"1":"BLUE"}}"#, r#"byNumber["1.0"] is given twice"#),
         (r#"{"longname":"a"}"#, "{}", "there is no field longname in kinds.All"),
+        (r#"{"colour":"NEW","i32":1}"#, r#"{"i32":1}"#, r#"colour: kinds.Colour has no value "NEW""#),
+        (r#"{"colours":["NEW","BLUE","NEW"]}"#, r#"{"colours":["BLUE"]}"#, "colours[0]: kinds.Colour has no value"),
+        (r#"{"inner":{"colour":"NEW"}}"#, r#"{"inner":{}}"#, "inner.colour: kinds.Colour has no value"),
+        (
+            r#"{"byNumber":{"1":"NEW","2":1,"3":"NEW"}}"#,
+            r#"{"byNumber":{"2":"BLUE"}}"#,
+            r#"byNumber["1"]: kinds.Colour has"#,
+        ),
+        (r#"{"byNumber":{"1":"NEW"}}"#, "{}", r#"byNumber["1"]: kinds.Colour has no value"#),
+        (
+            r#"{"old":{"id":1,"[kinds.size]":9}}"#,
+            r#"{"old":{"id":1}}"#,
+            "old.[kinds.size]: kinds.Old.Size has no value 9",
+        ),
         (r#"{"any":{"@type":"/kinds.All","x":1}}"#, r#"{"any":{"@type":"/kinds.All"}}"#, "there is no field any.x"),
         (
             r#"{"byNumber":[{"key":2,"value":1,"x":0}]}"#,
@@ -213,9 +227,12 @@ fn pools_with_the_same_names_stay_apart() {
 fn no_dialect_drops_or_rounds_a_value() {
     for (json, fault) in [
         (r#"{"i32":1.00000000000000000001}"#, "i32: 1.00000000000000000001 is not an integer"),
-        (r#"{"any":{"@type":"/kinds.All","colour":"X"}}"#, "any.colour: kinds"),
+        (r#"{"colour":true}"#, "colour: kinds.Colour has no value true"),
+        (r#"{"colour":2147483648}"#, "colour: kinds.Colour has no value 2147483648"),
         (r#"{"any":{"@type":"/kinds.Old"}}"#, "the required field any.id"),
-        (r#"{"old":{"id":1,"[kinds.size]":"X"}}"#, "old.[kinds.size]: kinds.Old.Size has no"),
+        (r#"{"at":"2027-05-06T07:08:60Z"}"#, r#"at: "2027-05-06T07:08:60Z" is not a Timestamp: it has a leap second"#),
+        (r#"{"at":"2027-05-06T07:08:09.0000000019Z"}"#, r#"at: "2027-05-06T07:08:09.0000000019Z" is not a Timestamp"#),
+        (r#"{"took":"1.0000000019s"}"#, r#"took: "1.0000000019s" is not a Duration: it has more than nine decimals"#),
     ] {
         for dialect in [Brpc, Lenient, Protobuf, Tool] {
             let error = read(json.as_bytes(), &ALL, &[], dialect).expect_err(json);
@@ -392,4 +409,23 @@ fn python_reads_and_writes_the_same() {
         differences.extend((!is_same).then(|| format!("{json}\n  Python: {answer}\n  ours: {ours:?}")));
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn an_enum_of_an_edition_is_open_and_has_its_chosen_strings() {
+    let mut file = ALL.parent_pool().get_file_by_name("old.proto").unwrap().file_descriptor_proto().clone();
+    file.message_type[0].enum_type[0].reserved_name = vec!["#json:LARGE=x=l".to_owned(), "#open".to_owned()];
+    let mut pool = DescriptorPool::new();
+    pool.add_file_descriptor_proto(file).unwrap();
+    let old = pool.get_message_by_name("kinds.Old").unwrap();
+    for (given, dialect, written) in [
+        (r#""LARGE""#, Protobuf, r#""x=l""#),
+        (r#""x=l""#, Protobuf, r#""x=l""#),
+        (r#""x=l""#, Brpc, r#""LARGE""#),
+        ("9", Protobuf, "9"),
+    ] {
+        let json = |size| format!(r#"{{"id":1,"[kinds.size]":{size}}}"#).into_bytes();
+        let message = read(&json(given), &old, &[], dialect).unwrap();
+        assert_eq!(write(&message, &old, &[], (dialect, Layout::Line)).unwrap(), json(written));
+    }
 }

@@ -22,7 +22,7 @@ use crate::{
 
 /// An entry that has been converted.
 struct Entry {
-    /// Where the output has its record.
+    /// Where the output has its record. It is empty if the entry is ignored.
     span: Range<usize>,
     done: Result<(), Fault>,
 }
@@ -81,6 +81,7 @@ impl<'a> Reader<'a> {
         let is_literal = matches!(key_field.kind, Kind::Bool) && matches!(key, "true" | "false");
         let token = if is_literal { Token::Bare(key) } else { Token::Quoted(key.into()) };
         let at = at.then(Step::Key(key));
+        let mut is_ignored = false;
         let done = match scalar(&token, &key_field.kind) {
             Ok((bits, bytes)) => {
                 self.put(key_field, bits, &bytes);
@@ -88,7 +89,9 @@ impl<'a> Reader<'a> {
                     if !field.is_map && reader.skip_absent(value_field) {
                         Ok(())
                     } else {
-                        reader.field(value_field, &at)
+                        let done = reader.field_if_known(value_field, &at);
+                        is_ignored = done.is_none() && field.is_map;
+                        done.unwrap_or(Ok(()))
                     }
                 })
             }
@@ -98,7 +101,7 @@ impl<'a> Reader<'a> {
             }
         };
         self.out.close(record, true);
-        Entry { span: start..self.out.position(), done }
+        Entry { span: start..if is_ignored { start } else { self.out.position() }, done }
     }
 
     /// Reads the object at `item`, which has the `key` and the `value` of an entry in the map at `at`.

@@ -81,7 +81,11 @@ impl<'a> Reader<'a> {
                 return None;
             };
             let field = &message.fields[key.slot];
-            (!reader.skip_absent(field)).then(|| reader.field(field, &at.then(Step::Field(&key.name))))
+            if reader.skip_absent(field) {
+                None
+            } else {
+                reader.field_if_known(field, &at.then(Step::Field(&key.name)))
+            }
         };
         self.object(at, rank_of, read, |reader, base, unknown| {
             let done = reader.check_fields(message, base, unknown, at);

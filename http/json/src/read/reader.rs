@@ -12,7 +12,7 @@ use super::{
     faults::{Fault, Faults},
     lookahead::Lookahead,
     output::Output,
-    scalar::{Wrong, scalar, string},
+    scalar::{Wrong, may_be_enum, scalar, string},
 };
 use crate::{
     dialect::Dialect,
@@ -50,6 +50,8 @@ pub(super) struct Reader<'a> {
     pub(super) dialect: Dialect,
     /// How many messages lie around the one that is being read.
     nesting: usize,
+    /// The lenient dialect has ignored an unknown value of an enum.
+    has_ignored: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -70,6 +72,7 @@ impl<'a> Reader<'a> {
             others,
             dialect,
             nesting: 0,
+            has_ignored: false,
         }
     }
 
@@ -78,25 +81,25 @@ impl<'a> Reader<'a> {
     }
 
     /// Fails with a fault that only the lenient dialect ignores.
-    fn doubt(&mut self, fault: fmt::Arguments<'_>) -> Result<(), Fault> {
+    fn doubt(&mut self, explain: impl FnOnce() -> Error) -> Result<(), Fault> {
         if self.dialect == Dialect::Lenient {
             return Ok(());
         }
         Err(self.faults.add(|| {
-            let mut error = Error::new(fault);
+            let mut error = explain();
             error.is_ignorable = true;
             error
         }))
     }
 
     pub(super) fn given_twice(&mut self, at: &Place<'_>) -> Result<(), Fault> {
-        self.doubt(format_args!("{at} is given twice"))
+        self.doubt(|| Error::new(format_args!("{at} is given twice")))
     }
 
     /// Refuses the `key`, if there is one, as unknown in the object at `at`, whose type is named `within`.
     pub(super) fn unknown(&mut self, key: Option<&str>, within: &str, at: &Place<'_>) -> Result<(), Fault> {
         let Some(key) = key else { return Ok(()) };
-        self.doubt(format_args!("there is no field {} in {within}", at.then(Step::Field(key))))
+        self.doubt(|| Error::new(format_args!("there is no field {} in {within}", at.then(Step::Field(key)))))
     }
 
     /// Refuses the value that lies between the position `start` and the cursor.
@@ -215,12 +218,16 @@ impl<'a> Reader<'a> {
         let start = self.json.position();
         let token = self.json.token();
         let text = string(&token).map_err(|wrong| self.refuse(start, wrong, at))?;
-        let text = serde::de::value::StrDeserializer::<serde_json::Error>::new(text);
-        let read = DynamicMessage::deserialize(message.descriptor.clone(), text).map_err(|why| {
-            let json = self.json.since(start);
-            let name = message.descriptor.name();
-            self.faults.add(|| at.error(format_args!("{} is not a {name}: {why}", short(json))))
-        })?;
+        let exact = match lost_precision(text, message) {
+            Some(why) => Err(serde::de::Error::custom(why)),
+            None => Ok(serde::de::value::StrDeserializer::<serde_json::Error>::new(text)),
+        };
+        let read =
+            exact.and_then(|text| DynamicMessage::deserialize(message.descriptor.clone(), text)).map_err(|why| {
+                let json = self.json.since(start);
+                let name = message.descriptor.name();
+                self.faults.add(|| at.error(format_args!("{} is not a {name}: {why}", short(json))))
+            })?;
         self.out.put_records(&read.encode_to_vec());
         Ok(())
     }
@@ -239,6 +246,15 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub(super) fn field(&mut self, field: &'a Field, at: &Place<'_>) -> Result<(), Fault> {
         if field.is_repeated() { self.repeated(field, at) } else { self.value(field, at) }
+    }
+
+    /// As [`Self::field`], but returns `None` if the field stays unset, because its one value is unknown to its enum and is ignored.
+    #[inline(always)]
+    pub(super) fn field_if_known(&mut self, field: &'a Field, at: &Place<'_>) -> Option<Result<(), Fault>> {
+        self.has_ignored = false;
+        let done = self.field(field, at);
+        let is_unset = self.has_ignored && !field.is_repeated() && matches!(field.kind, Kind::Enum(_));
+        (!is_unset).then_some(done)
     }
 
     #[inline(never)]
@@ -268,8 +284,15 @@ impl<'a> Reader<'a> {
         let start = self.json.position();
         let is_float = matches!(field.kind, Kind::Double | Kind::Float);
         let token = if is_float { self.json.float_token() } else { self.json.token() };
-        let (bits, bytes) = scalar(&token, &field.kind).map_err(|wrong| self.refuse(start, wrong, at))?;
-        self.put(field, bits, &bytes);
+        match scalar(&token, &field.kind) {
+            Ok((bits, bytes)) => self.put(field, bits, &bytes),
+            Err(wrong @ Wrong::NoValueOf(_)) if may_be_enum(&token) => {
+                let json = self.json.since(start);
+                self.doubt(|| wrong.error(json, at))?;
+                self.has_ignored = true;
+            }
+            Err(wrong) => return Err(self.refuse(start, wrong, at)),
+        }
         Ok(())
     }
 
@@ -282,5 +305,17 @@ impl<'a> Reader<'a> {
         } else if field.is_list || field.has_presence || !record.is_zero() {
             self.out.put(&record);
         }
+    }
+}
+
+/// Why the `text` of a `Timestamp` or a `Duration` has no exact value. prost-reflect would cut it instead.
+fn lost_precision(text: &str, message: &Message) -> Option<&'static str> {
+    let name = message.descriptor.name();
+    let decimals = text.split_once('.').map_or(0, |(_, rest)| rest.bytes().take_while(u8::is_ascii_digit).count());
+    if name != "FieldMask" && decimals > 9 {
+        Some("it has more than nine decimals")
+    } else {
+        (name == "Timestamp" && text.get("YYYY-MM-DDThh:mm".len()..).is_some_and(|rest| rest.starts_with(":60")))
+            .then_some("it has a leap second")
     }
 }

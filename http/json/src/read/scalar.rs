@@ -121,5 +121,14 @@ fn bytes(text: &str) -> Option<Vec<u8>> {
 fn enum_number(text: &str, is_quoted: bool, schema: &Enum) -> Option<i32> {
     let named =
         if is_quoted { schema.numbers.get(text).copied() } else { (schema.is_null && text == "null").then_some(0) };
-    named.or_else(|| numbers::integer(text)?.try_into().ok())
+    named.or_else(|| numbers::integer(text)?.try_into().ok().filter(|number| schema.takes(*number)))
+}
+
+/// Returns true if a newer version of an enum could have this value.
+pub(super) fn may_be_enum(token: &Token<'_>) -> bool {
+    match token {
+        Token::Quoted(_) => true,
+        Token::Bare(text) => numbers::integer(text).is_some_and(|number| i32::try_from(number).is_ok()),
+        Token::Float(..) | Token::NotUnicode => false,
+    }
 }

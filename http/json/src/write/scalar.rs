@@ -28,7 +28,7 @@ pub(super) fn scalar(
         Kind::Bool => out.write_bool(bits != 0),
         Kind::Float => single(out, f32::from_bits(bits as u32)),
         Kind::Double => double(out, f64::from_bits(bits)),
-        Kind::Enum(schema) => enum_value(out, bits as i32, schema),
+        Kind::Enum(schema) => enum_value(out, bits as i32, schema, dialect),
         Kind::Integer(kind) => whole(out, bits, *kind, dialect),
     };
     Ok(written?)
@@ -50,8 +50,13 @@ fn double(out: &mut JsonWriter<'_, impl JsonFormat>, number: f64) -> Result<(), 
     if number.is_finite() { out.write_f64(number) } else { string(out, not_finite(number)) }
 }
 
-fn enum_value(out: &mut JsonWriter<'_, impl JsonFormat>, number: i32, schema: &Enum) -> Result<(), TryReserveError> {
-    match schema.names.get(&number) {
+fn enum_value(
+    out: &mut JsonWriter<'_, impl JsonFormat>,
+    number: i32,
+    schema: &Enum,
+    dialect: Dialect,
+) -> Result<(), TryReserveError> {
+    match schema.name(number, dialect) {
         _ if schema.is_null => out.write_null(),
         Some(name) => string(out, name),
         None => out.write_i64(number.into()),
