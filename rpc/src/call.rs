@@ -13,6 +13,7 @@ pub(crate) mod interrupt;
 mod lazy_box;
 mod list;
 mod loan;
+pub(crate) mod merge;
 mod metadata;
 mod method_name;
 mod options;

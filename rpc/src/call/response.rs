@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Metadata;
+use super::merge::Unmerged;
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings};
 
@@ -53,6 +54,16 @@ pub struct RawResponse {
     pub stats: CallStats,
     /// The length of an attachment that has arrived in the caller's list instead.
     pub(crate) listed: u32,
+    /// Set for a merged call whose parts nobody has compared yet.
+    pub(crate) unmerged: Option<Box<Unmerged>>,
+}
+
+impl RawResponse {
+    /// If this is the response of a merged call, compares its parts now that their type is known.
+    #[inline]
+    pub(crate) fn finish_merge<M: prost::Message + Default>(&mut self) -> Result<(), crate::Status> {
+        self.unmerged.take().map_or(Ok(()), |parts| parts.merge_into::<M>(&mut self.message))
+    }
 }
 
 /// A response between its frame and its caller: a [`RawResponse`] without statistics. It is small because it is moved
@@ -76,7 +87,15 @@ impl Decoded {
     #[inline]
     pub(crate) fn with_stats(self, stats: CallStats) -> RawResponse {
         let Self { message, attachment, metadata, stream, listed } = self;
-        RawResponse { message, attachment, metadata, stream: stream.map(|stream| *stream), stats, listed }
+        RawResponse {
+            message,
+            attachment,
+            metadata,
+            stream: stream.map(|stream| *stream),
+            stats,
+            listed,
+            unmerged: None,
+        }
     }
 }
 

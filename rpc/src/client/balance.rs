@@ -13,7 +13,6 @@ mod group;
 mod hash;
 pub(super) mod health;
 mod limit;
-mod merge;
 mod names;
 mod parallel;
 mod pick;

@@ -2,6 +2,7 @@
 
 use testkit::echo::{Service, Way};
 use ucrpc::cluster::{Balance, Group, feed};
+use ucrpc::raw::tower::Layered;
 
 use super::*;
 use crate::bed::cases;
@@ -21,6 +22,10 @@ fn all_servers_answer_in_order_and_failures_have_a_limit(bed: &Bed) {
     assert_eq!((&merged.attachment()[..], &merged.payload[..], merged.stats().attempts), (&b"abc"[..], &b"c"[..], 3));
     let status = call(&channel.all()).blocking().unwrap_err();
     assert!(status.code() == Code::ERESPONSE && status.message().contains("use `each()`"), "{status}");
+    let layered = |all: ucrpc::cluster::Parallel| Layered::new(tower::service_fn(move |call| all.call(call)));
+    let status = call(&layered(channel.all())).blocking().unwrap_err();
+    assert!(status.code() == Code::ERESPONSE && status.message().contains("use `each()`"), "{status}");
+    assert_eq!(call(&layered(channel.all().keep_last_values())).blocking().unwrap().payload[..], *b"c");
     b.mood.fails_with.store(Code::ENOENT.to_wire(), SeqCst);
     assert_eq!(who(call(&channel.all().keep_last_values().fail_limit(2))), "ac");
     let each = channel.block_on(call(&channel.all()).each()).unwrap();

@@ -11,8 +11,8 @@ use prost::Message;
 use ucrpc_transport::__private::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
-use super::merge::merge;
 use crate::call::decode::decode_response_message;
+use crate::call::merge::{Unmerged, merge};
 use crate::call::{Among, RawResponse, Response};
 use crate::client::call::decode_polled;
 use crate::client::subchannel::Found;
@@ -192,6 +192,7 @@ impl Parallel {
 }
 
 /// The future of a [`Parallel`]'s call. Dropping it cancels the parts. Without the response's type, it merges as protobuf does.
+/// A generated client that gets its response, also through tower's layers, still compares the parts.
 #[must_use = "dropping it cancels the call"]
 pub struct MergedCall {
     parts: Pin<Box<dyn Future<Output = Result<Vec<RawResponse>, Status>> + Send>>,
@@ -219,8 +220,14 @@ impl Future for MergedCall {
     type Output = Result<RawResponse, Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        // Serialized messages in a row are their merged message.
-        self.poll_with(cx, |messages| Ok(messages.concat().into()))
+        let keeps_last = self.keeps_last;
+        let mut unmerged = None;
+        let polled = self.poll_with(cx, |messages| {
+            let (joined, parts) = Unmerged::join(&messages);
+            unmerged = (!keeps_last).then(|| Box::new(parts));
+            Ok(joined)
+        });
+        polled.map_ok(|response| RawResponse { unmerged, ..response })
     }
 }
 

@@ -13,6 +13,29 @@ use crate::call::decode::decode_response_message;
 use crate::wire::record;
 use crate::{Code, Status};
 
+/// The messages of a merged call's parts. They stay with its raw response until the caller, who knows their type, can compare them.
+#[derive(Debug, Clone)]
+pub(crate) struct Unmerged(Vec<Bytes>);
+
+impl Unmerged {
+    /// Returns the messages in a row, which is protobuf's own merge, and the parts as slices of that.
+    pub(crate) fn join(parts: &[Bytes]) -> (Bytes, Self) {
+        let joined = Bytes::from(parts.concat());
+        let mut rest = joined.clone();
+        (joined, Self(parts.iter().map(|part| rest.split_to(part.len())).collect()))
+    }
+
+    /// Replaces the joined `message` with the result of [`merge`]. A message that a layer has replaced stays as it is.
+    #[cold]
+    pub(crate) fn merge_into<M: Message + Default>(self, message: &mut Bytes) -> Result<(), Status> {
+        let rest = self.0.iter().try_fold(&message[..], |rest, part| rest.strip_prefix(&part[..]));
+        if rest.is_some_and(<[u8]>::is_empty) {
+            *message = merge::<M>(self.0)?;
+        }
+        Ok(())
+    }
+}
+
 /// One value of a field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Record<'a> {
@@ -83,7 +106,7 @@ fn keeps_all<M: Message + Default>(number: u32, records: &[Record<'_>]) -> bool 
 ///
 /// [`Code::ERESPONSE`] if the parts differ in a field that is not repeated. A part that is no valid `M` fails here, or when the result is
 /// decoded.
-pub(super) fn merge<M: Message + Default>(parts: Vec<Bytes>) -> Result<Bytes, Status> {
+pub(crate) fn merge<M: Message + Default>(parts: Vec<Bytes>) -> Result<Bytes, Status> {
     // Lists are most of a large response. They cannot disagree, so they are joined without being decoded.
     let (mut merged, mut lists) = (Vec::with_capacity(parts.iter().map(Bytes::len).sum()), BTreeMap::new());
     let without_lists = |part: &Bytes| {
