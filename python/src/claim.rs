@@ -3,6 +3,9 @@
 //! A claim covers all targets of a call, so no call holds some while it waits for others. Claims that overlap are granted in the
 //! order in which they were made. The exception is the claim of a call that an owner has caused: it shares that owner's memory, and
 //! passes the claims that wait, because those may be waiting for that owner.
+//!
+//! A handler that makes calls has a *marker*, which is a claim without memory. The ancestors of a claim thus name all handlers that have
+//! caused its call.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +42,9 @@ struct Entry {
     footprint: Footprint,
     /// The claims of the calls that wait for this one, directly or through each other.
     ancestors: Vec<u64>,
+    /// One of the ancestors is more than a marker.
+    has_owner: bool,
+    is_marker: bool,
     state: State,
     /// The claims to look at again when this one ends. Each that waits is in such a list.
     followers: Vec<u64>,
@@ -52,8 +58,7 @@ impl Claims {
     fn obstacle(&self, id: u64) -> Option<u64> {
         let entry = self.0.get(&id)?;
         let is_held = |other: &Entry| matches!(other.state, State::Held);
-        let goes_first =
-            |other: &Entry| is_held(other) || entry.ancestors.is_empty() || entry.ancestors == other.ancestors;
+        let goes_first = |other: &Entry| is_held(other) || !entry.has_owner || entry.ancestors == other.ancestors;
 
         let earlier = self.0.range(..id).rev().filter(|(_, other)| goes_first(other));
         let later = self.0.range(id + 1..).filter(|(_, other)| is_held(other));
@@ -78,11 +83,32 @@ impl Claims {
         self.0.get(&id).map_or(Vec::new(), |entry| [&entry.ancestors[..], &[id]].concat())
     }
 
+    /// Adds a claim, or a marker if there is no `footprint`, and returns its id.
+    fn add(&mut self, footprint: Option<Footprint>, parent: Option<u64>) -> u64 {
+        let id = NEXT_ID.fetch_add(1, Relaxed);
+        let is_marker = footprint.is_none();
+        let entry = Entry {
+            footprint: footprint.unwrap_or_else(|| Footprint::new(Vec::new())),
+            ancestors: parent.map_or(Vec::new(), |parent| self.lineage(parent)),
+            has_owner: parent.and_then(|parent| self.0.get(&parent)).is_some_and(|it| it.has_owner || !it.is_marker),
+            is_marker,
+            state: if is_marker { State::Held } else { State::Waiting(None) },
+            followers: Vec::new(),
+        };
+        self.0.insert(id, entry);
+        if !is_marker {
+            self.consider(id);
+        }
+        id
+    }
+
     /// Adds ancestors to a claim that waits. Returns whom to wake.
     fn share(&mut self, id: u64, parent: u64) -> Option<Waker> {
         self.waker_of(id)?;
         let lineage = self.lineage(parent);
-        self.0.get_mut(&id)?.ancestors.extend(lineage);
+        let entry = self.0.get_mut(&id)?;
+        entry.has_owner |= !lineage.is_empty();
+        entry.ancestors.extend(lineage);
         self.consider(id)
     }
 
@@ -103,7 +129,19 @@ impl Claims {
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Claim {
     #[pyo3(get)]
-    id: u64,
+    pub(crate) id: u64,
+}
+
+impl Claim {
+    /// The marker of a handler whose request names the claim `parent`.
+    pub(crate) fn marker(parent: Option<u64>) -> Self {
+        Self { id: lock(CLAIMS.get()).add(None, parent) }
+    }
+
+    /// Returns true if this is the claim `id`, or one of its ancestors.
+    pub(crate) fn leads_to(&self, id: u64) -> bool {
+        id == self.id || lock(CLAIMS.get()).0.get(&id).is_some_and(|entry| entry.ancestors.contains(&self.id))
+    }
 }
 
 #[pymethods]
@@ -112,13 +150,7 @@ impl Claim {
     fn new(arrays: Vec<Bound<'_, PyAny>>, parent: Option<u64>) -> PyResult<Self> {
         let blocks = arrays.iter().filter_map(|array| block_of(array).transpose());
         let footprint = Footprint::new(blocks.collect::<PyResult<_>>()?);
-
-        let mut claims = lock(CLAIMS.get());
-        let id = NEXT_ID.fetch_add(1, Relaxed);
-        let ancestors = parent.map_or(Vec::new(), |parent| claims.lineage(parent));
-        claims.0.insert(id, Entry { footprint, ancestors, state: State::Waiting(None), followers: Vec::new() });
-        claims.consider(id);
-        Ok(Self { id })
+        Ok(Self { id: lock(CLAIMS.get()).add(Some(footprint), parent) })
     }
 
     #[getter]

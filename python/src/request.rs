@@ -3,7 +3,7 @@
 use std::{
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Waker},
@@ -19,6 +19,7 @@ use ucrpc::{
 
 use crate::{
     batches::Batches,
+    claim::Claim,
     errors::{Entries, Failure, ReceivedEntries, invalid, to_duration, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
     file::OpenFile,
@@ -55,7 +56,11 @@ pub(crate) struct Request {
     inherited: Inherited,
     /// The handler has ended. Tasks that it has started may still have the request in their context variable.
     is_done: AtomicBool,
+    /// The claim that a caller in this process has named.
+    caller: Option<u64>,
+    /// The claim on the memory of the method's `into`.
     claim: AtomicU64,
+    marker: OnceLock<Claim>,
     messages: Mutex<Option<Streaming<Item>>>,
     batches: Option<BatchControl>,
     exchange: Arc<Exchange>,
@@ -82,7 +87,9 @@ impl Request {
             stopping: None,
             inherited: Inherited::NONE,
             is_done: AtomicBool::new(false),
+            caller: None,
             claim: AtomicU64::new(NO_CLAIM),
+            marker: OnceLock::new(),
             messages: Mutex::new(arrival.messages),
             batches: arrival.batches,
             exchange,
@@ -93,7 +100,7 @@ impl Request {
         let mut request = Self::new(id, arrival, context.peer().clone(), exchange);
         request.attachment = context.take_attachment();
         request.metadata = context.metadata().clone();
-        request.claim = own_calls::claim_in(&request.metadata).unwrap_or(NO_CLAIM).into();
+        request.caller = own_calls::claim_in(&request.metadata);
         request.stopping = Some(Mutex::new(context.stopping()));
         request.inherited = context.inherited();
         request
@@ -193,10 +200,25 @@ impl Request {
         self.is_done.load(Relaxed)
     }
 
-    /// The id of the claim that the handler's calls share: its own, or else that of a caller in this process.
+    /// The id of the claim that the handler's calls share: that of its `into`, or else its marker, which passes on the caller's.
     #[getter]
     pub(crate) fn claim(&self) -> Option<u64> {
-        Some(self.claim.load(Relaxed)).filter(|claim| *claim != NO_CLAIM)
+        match self.claim.load(Relaxed) {
+            NO_CLAIM if self.is_done() => None,
+            NO_CLAIM => Some(self.marker.get_or_init(|| Claim::marker(self.caller)).id),
+            claim => Some(claim),
+        }
+    }
+
+    /// True if the caller is in this process, and is a handler or has an `into`.
+    #[getter]
+    fn has_caller(&self) -> bool {
+        self.caller.is_some()
+    }
+
+    /// Returns true if the handler of `other` has made this call, directly or through further handlers of this process.
+    fn is_caused_by(&self, other: &Self) -> bool {
+        self.caller.zip(other.marker.get()).is_some_and(|(caller, marker)| marker.leads_to(caller))
     }
 
     fn note_claim(&self, claim: u64) {

@@ -45,6 +45,7 @@ pub(crate) struct Settings {
     max_concurrency: Option<usize>,
     reauthenticate: Option<f64>,
     http: bool,
+    pages: bool,
     grpc: bool,
 }
 
@@ -91,8 +92,8 @@ impl Server {
             let queue = inbox.get().0.clone();
             builder = builder.identify(move |credentials, peer| identify(queue.clone(), method, credentials, peer));
         }
-        if settings.http || settings.grpc {
-            let protocol = Http::new().pages(settings.http).grpc(settings.grpc);
+        if settings.http || settings.pages || settings.grpc {
+            let protocol = Http::new().pages(settings.pages).grpc(settings.grpc);
             builder = builder.protocol(protocol).measure_latency(true);
         }
         if let Some(tls) = settings.tls {
@@ -113,6 +114,11 @@ impl Server {
         let addresses: Vec<_> = server.addresses().iter().map(ToString::to_string).collect();
         let _places = Places::of(&addresses).serve();
         Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses, _places })
+    }
+
+    /// Sets what the health checks say.
+    fn set_ready(&self, ready: bool) {
+        lock(&self.running).iter().for_each(|server| server.set_ready(ready));
     }
 
     fn shutdown(&self, grace: f64) -> PyResult<Op> {

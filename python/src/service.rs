@@ -1,5 +1,7 @@
 //! Services and authenticators whose handlers are in Python.
 
+mod decoded;
+
 use std::sync::Arc;
 
 use pyo3::prelude::*;
@@ -8,7 +10,7 @@ use ucrpc::{
     raw::{
         __private::batches_of_served,
         call::{RawMessage, Reply},
-        service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method},
+        service::{MethodDescriptor, MethodId, ReplyFuture, RequestLayout, ServiceDescriptor, no_such_method},
         streaming::ServedStream,
         wire::MessageBuf,
     },
@@ -20,12 +22,14 @@ use crate::{
     request::{Arrival, Request},
 };
 
-/// A method as Python declares it: its name, its number, whether the client and the server stream, and who runs it.
-pub(crate) type Declaration = (String, usize, bool, bool, Py<Inbox>);
+/// A method as Python declares it: its name, its number, whether the client and the server stream, who runs it, and the types in its
+/// request if that is a message of protobuf.
+pub(crate) type Declaration = (String, usize, bool, bool, Py<Inbox>, Vec<Vec<decoded::Field>>);
 
 struct Route {
     method: usize,
     queue: Arc<Queue>,
+    layout: Option<&'static RequestLayout>,
 }
 
 pub(crate) struct PythonService {
@@ -39,8 +43,9 @@ impl PythonService {
     pub(crate) fn new(name: String, methods: Vec<Declaration>) -> Self {
         let mut routes = Vec::new();
         let mut described = Vec::new();
-        for (name, method, client_streaming, server_streaming, inbox) in methods {
-            routes.push(Route { method, queue: inbox.get().0.clone() });
+        for (name, method, client_streaming, server_streaming, inbox, types) in methods {
+            let layout = (!types.is_empty()).then(|| decoded::layout(&types));
+            routes.push(Route { method, queue: inbox.get().0.clone(), layout });
             described.push(MethodDescriptor { name: name.leak(), client_streaming, server_streaming });
         }
         let descriptor = ServiceDescriptor { name: name.leak(), methods: described.leak() };
@@ -51,6 +56,10 @@ impl PythonService {
 impl Service for PythonService {
     fn descriptor(&self) -> &'static ServiceDescriptor {
         self.descriptor
+    }
+
+    fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
+        self.routes.get(method.0 as usize)?.layout
     }
 
     fn call(&self, method: MethodId, mut context: CallContext, message: Bytes) -> ReplyFuture {

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.usefixtures("size")
 
 
 def definitions_of_the_manual() -> dict[str, Any]:
-    [program] = [it for it in blocks("docs/python.md", "python") if "def _guard" in it]
+    [program] = [it for it in blocks("docs/python.md", "python") if "class Engine:" in it and "exact_into" in it]
     names: dict[str, Any] = {}
     exec(program.partition("\nengine = ")[0], names)
     return names
@@ -109,14 +109,14 @@ async def read(remote: Any) -> None:
         assert steps_in(state) == {step}
 
 
-async def act(chance: random.Random, channel: Any, step: int, reads: bool) -> None:
+async def act(chance: random.Random, channel: Any, step: int) -> None:
     """One drawn call, which may not fit, break off, time out or be cancelled."""
     await asyncio.sleep(chance.random() * 0.02)
     timeout = chance.choice([PATIENCE, PATIENCE, chance.random() * 0.03])
     remote = channel.proxy(Engine, NAME, timeout=timeout)
-    calls = [lambda: remote.load(step, placed(model(step)))] * 4
+    calls: list[Callable[[], Any]] = [lambda: remote.load(step, placed(model(step)))] * 4
     calls += [lambda: remote.load(step, model(step, "int64")), lambda: break_off(channel, step)]
-    call = asyncio.ensure_future(chance.choice(calls + [lambda: read(remote)] * reads)())
+    call = asyncio.ensure_future(chance.choice([*calls, lambda: read(remote)])())
     if chance.random() < 0.3:
         asyncio.get_running_loop().call_later(chance.random() * 0.03, call.cancel)
 
@@ -124,22 +124,21 @@ async def act(chance: random.Random, channel: Any, step: int, reads: bool) -> No
     shed = [ucrpc.ResourceExhausted] if timeout < PATIENCE else []
     with contextlib.suppress(asyncio.CancelledError, ucrpc.DeadlineExceeded, ucrpc.InvalidArgument, *shed):
         await call
-    if reads:
-        await read(channel.proxy(Engine, NAME))
+    await read(channel.proxy(Engine, NAME))
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("is_guarded", [True, False], ids=["manual", "unguarded"])
+@pytest.mark.parametrize("is_guarded", [False, True], ids=["manual", "with a lock"])
 @pytest.mark.parametrize("kind", SERVERS)
 def test_an_engine_has_the_tensors_of_the_step_that_it_reports(
     kind: str, is_guarded: bool, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the manual's interceptor, only the handler of a load can rely on that."""
     monkeypatch.setattr(_chunked, "_BATCH", 100_000)
     overlap_loads(kind, is_guarded, seed, "tcp" if IS_PORTABLE else ["tcp", "shm", "ucx"][seed % 3])
 
 
 def overlap_loads(kind: str, is_guarded: bool, seed: int, transport: str) -> None:
+    """`is_guarded` adds an interceptor with a lock, which must not deadlock with the server's own exclusion."""
     make, workers = SERVERS[kind]
     engine = make()
     service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}})
@@ -150,16 +149,17 @@ def overlap_loads(kind: str, is_guarded: bool, seed: int, transport: str) -> Non
         remote = channels[0].proxy(AsyncEngine, NAME)
         for first in range(10, 40, 10):
             chances = {step: random.Random(f"{seed} {step}") for step in range(first, first + 8)}
-            await asyncio.gather(*(act(it, it.choice(channels), step, is_guarded) for step, it in chances.items()))
+            await asyncio.gather(*(act(it, it.choice(channels), step) for step, it in chances.items()))
 
             await remote.load(first + 9, placed(model(first + 9)))
 
-    interceptors = [engine._guard] if is_guarded else []
+    lock = asyncio.Lock()
+    interceptors = [lambda method, cx: lock] if is_guarded else []
     address = listen_address(transport)
     with ucrpc.Server(address, service, workers=workers, interceptors=interceptors) as server:
         asyncio.run(main(server.address))
     assert not engine.mixtures
-    assert not is_guarded or engine.step is None or steps_in(engine.state) == {engine.step}
+    assert engine.step is None or steps_in(engine.state) == {engine.step}
 
 
 @pytest.mark.parametrize("kind", SERVERS)
@@ -167,7 +167,7 @@ def test_the_manuals_engine_keeps_serving_after_a_load_that_does_not_fit(kind: s
     make, workers = SERVERS[kind]
     engine = make()
     service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}}, exact_into=True)
-    with ucrpc.Server(listen_address("tcp"), service, workers=workers, interceptors=[engine._guard]) as server:
+    with ucrpc.Server(listen_address("tcp"), service, workers=workers) as server:
         remote = ucrpc.Channel(server.address, timeout=PATIENCE).proxy(Engine, NAME)
         remote.load(1, model(1))
         with pytest.raises(ucrpc.InvalidArgument, match="int64"):
@@ -254,7 +254,7 @@ def page_of(value: float) -> Array:
 @pytest.fixture(params=[Cache, AsyncCache])
 def cache(request: pytest.FixtureRequest) -> Iterator[tuple[Cache, Any]]:
     cache = request.param()
-    service = ucrpc.Service.of(cache, "test.Cache", into={"put": cache._into})
+    service = ucrpc.Service.of(cache, "test.Cache", into={"put": cache._into}, partial_into=True)
     with ucrpc.Server(listen_address("tcp"), service, workers=4) as server:
         yield cache, ucrpc.Channel(server.address, timeout=PATIENCE)
         cache.released.set()

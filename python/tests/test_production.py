@@ -117,8 +117,11 @@ def test_interceptors_enclose_calls_and_whole_streams(kind: str) -> None:
 def test_health_metrics_and_status(kind: str) -> None:
     with start(kind, http=True) as server:
         connect(server).echo(Note())
-        assert get(server, "/health")[0] == 200
-        until(lambda: "Echo" in get(server, "/metrics")[1] and "Echo" in get(server, "/status")[1])
+        assert get(server, "/health")[0] == 200 != get(server, "/connections")[0]
+        until(lambda: "Echo" in get(server, "/metrics")[1])
+    with start(kind, pages=True) as server:
+        connect(server).echo(Note())
+        until(lambda: "Echo" in get(server, "/status")[1])
 
 
 @KINDS

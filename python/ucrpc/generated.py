@@ -24,6 +24,7 @@ from ._native import Unread
 from ._payload._options import CallOptions, StreamOptions
 from ._payload._received import Reply
 from ._server._context import Context
+from ._server._decoded_size import describe
 from ._server._handler import Handler
 from ._server._service import Servable
 
@@ -157,6 +158,7 @@ class Rpc(Generic[Q, R]):
             lambda response, _: _serialize(response, self.response),
             (lambda item: _parse(item.read(), self.request, bad_request)) if self.client_streaming else None,
             self.server_streaming,
+            request_types=describe(self.request.DESCRIPTOR),
         )
 
 

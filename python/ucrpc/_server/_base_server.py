@@ -21,6 +21,7 @@ from ._async_bridge import SpareLoop
 from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers
 from ._context import Context
+from ._destination import gate_for
 from ._handler import Handler, Interceptor
 from ._runners import OnThread
 from ._service import Servable
@@ -63,7 +64,10 @@ class ServerOptions(TypedDict, total=False):
       server's loop, or on one that it starts for that, and the thread of a plain handler waits for it. Before the
       handler, `Context.arrays` is empty in a call that travels in pieces.
 
-    `http`: Serves health checks and metrics on the same port, and status pages to clients on this host.
+    `http`: Serves health checks and metrics on the same port, without credentials.
+
+    `pages`: Also serves the status pages, which show the addresses of all clients, to anybody on this host. A proxy on
+      this host can make strangers look local.
 
     `grpc`: Also answers gRPC on the same port. That includes the health checks and metrics of `http`.
 
@@ -79,6 +83,7 @@ class ServerOptions(TypedDict, total=False):
     reauthenticate: float | None
     interceptors: Sequence[Interceptor]
     http: bool
+    pages: bool
     grpc: bool
     reuse_port: bool
 
@@ -95,6 +100,7 @@ class ServerSettings:
     reauthenticate: float | None = 60.0
     interceptors: object = ()
     http: bool = False
+    pages: bool = False
     grpc: bool = False
     reuse_port: bool = False
 
@@ -145,7 +151,8 @@ class Plan:
         declared = [service._ucrpc_service() for service in services]
         self._services = [(name, list(_with_twins(handlers, chunked))) for name, handlers in declared]
         methods = [handler for _, handlers in self._services for handler in handlers]
-        self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
+        self._gate = gate_for(it.destination for it in methods)
+        self.handlers = [dataclasses.replace(it, interceptors=interceptors, gate=self._gate) for it in methods]
         if authenticator is not None:
             self.handlers.append(Handler("authentication", authenticator, is_async(authenticator), encode=_identity))
 
@@ -164,13 +171,20 @@ class Plan:
         _logging.forward()
         numbers = iter(range(len(self.handlers)))
 
-        def declare(it: Handler) -> tuple[str, int, bool, bool, _native.Inbox]:
+        def declare(it: Handler) -> tuple[str, int, bool, bool, _native.Inbox, Sequence[object]]:
             name, client_streaming, server_streaming = it.declaration()
-            return name, next(numbers), client_streaming, server_streaming, inbox_of(it)
+            return name, next(numbers), client_streaming, server_streaming, inbox_of(it), it.request_types
 
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
         authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
-        return _native.Server(self.settings, declared, authenticator, host)
+        self._native = _native.Server(self.settings, declared, authenticator, host)
+        if self._gate is not None:
+            self._gate.servers.add(self)
+            self.set_ready(not self._gate.poisoned)
+        return self._native
+
+    def set_ready(self, is_ready: bool) -> None:
+        self._native.set_ready(is_ready)
 
     def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""

@@ -15,6 +15,7 @@ from .._core._sans_io import Steps
 from .._gpu import _staging
 from .._payload._options import check_no_arrays, with_description
 from .._payload._received import Contents, Received, Reply
+from ._permit import Permit
 
 TRAILER_KEY = "ucrpc-trailer"
 # These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`.
@@ -32,6 +33,7 @@ class ServerCall(Received):
         "has_written",
         "held",
         "is_chunked",
+        "permit",
         "reads_packed",
         "request",
         "response",
@@ -54,6 +56,7 @@ class ServerCall(Received):
         self.is_chunked = False
         self.reads_packed = False
         self.claim: _native.Claim | None = None
+        self.permit: Permit | None = None
         self.has_written = False
         self.written: list[Array] | None = None
         self.held: contextlib.ExitStack | None = None

@@ -1,5 +1,6 @@
 """`Context`, the public view of the call that a handler serves. `_call.py` has that call's state."""
 
+import contextlib
 from collections.abc import Mapping
 from typing import Self
 
@@ -73,10 +74,19 @@ class Context(CurrentCall):
     def has_written(self) -> bool:
         """True once the call has begun to write to the arrays of the method's `into`.
 
-        If a call fails while this is false, those arrays are as they were. Otherwise the service stops serving, as
+        If a call fails while this is false, those arrays are as they were. Otherwise the server stops serving, as
         `Service.method` describes.
         """
         return self._call.has_written
+
+    def allow_loads(self) -> contextlib.AbstractContextManager[None]:
+        """Lets loads with `into` run while the handler waits inside this block, which must not use their arrays.
+
+        A long poll needs that, because a load otherwise waits for it. Async handlers also use a plain `with`. The code
+        after the block waits for the end of a running load, and raises `Unavailable` if that has broken off.
+        """
+        permit = self._call.permit
+        return contextlib.nullcontext() if permit is None else permit.allow_loads()
 
     @property
     def time_left(self) -> float | None:

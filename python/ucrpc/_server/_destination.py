@@ -2,10 +2,11 @@
 
 import dataclasses
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeAlias
 
 from .. import _native
+from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._codec import _json
 from .._codec._arguments import Signature
@@ -18,7 +19,7 @@ from .._payload._chunked import Incoming
 from .._payload._ownership import Owner
 from .._payload._targets import by_path, to_targets
 from ._call import ServerCall, check_alive
-from ._poisoning import PoisonedMemory
+from ._gate import Gate
 from ._runners import Runner
 
 Chooser: TypeAlias = Callable[..., Mapping[str, Any] | Awaitable[Mapping[str, Any]]]
@@ -34,9 +35,7 @@ class Into:
 
 
 class Destination:
-    def __init__(
-        self, path: str, into: Into, method: Callable[..., Any], signature: Signature, poisoned: PoisonedMemory
-    ):
+    def __init__(self, path: str, into: Into, method: Callable[..., Any], signature: Signature):
         choose = into.choose
         if not callable(choose):
             raise TypeError('into must be a function, such as lambda: {"state": model.state_dict()}')
@@ -50,7 +49,8 @@ class Destination:
         self._owner = Owner(path)
         self.may_be_partial = into.may_be_partial
         self._path = path
-        self._poisoned = poisoned
+        self.gate: Gate | None = None
+        """For a load: the gate of all servers that have this method."""
         self._choose = choose
         self._signature = signature
         self._is_exact = into.is_exact
@@ -69,6 +69,8 @@ class Destination:
 
     def begin_handler(self, call: ServerCall) -> None:
         """Notes that the call has received all its arrays."""
+        if call.permit is not None:
+            call.permit.end_writing()
         if call.claim is not None:
             self._owner.begin_handler(call.claim, call.request, call.until_end())
 
@@ -95,30 +97,52 @@ class Destination:
         if self._is_exact:
             self._check_exactly(request, {name: it for name, it in references.items() if name in chosen})
 
+        permit = call.permit
+        if not targets and permit is not None:
+            await permit.acquire(is_load=False)
         if targets:
-            call.claim = _native.Claim(list(targets.values()), call.request.claim)
+            call.claim = await self._claim(list(targets.values()), call, runner)
             call.request.note_claim(call.claim.id)
-            call.until_end().callback(call.claim.release)
             await runner.acquire(call.claim, call.request, self._owner)
             if request.has_devices():
                 await runner.transfer(_staging.wait_for_readers(targets.values(), call.check_awaited))
                 check_alive(call.request)
 
-        self._poisoned.check_load(self._path, targets.values())
+        if permit is not None:
+            permit.poisoned.check_load(self._path, targets.values())
         call.written = list(targets.values())
         call.has_written = bool(targets)
         # A task or a traceback may keep the context, and must not keep the program's memory.
         call.until_end().callback(call.written.clear)
 
+    async def _claim(self, targets: list[Array], call: ServerCall, runner: Runner) -> _native.Claim:
+        """Takes the call's permit, and then a claim.
+
+        A load holds neither while it waits for the other. The memory's owner may be calling this server, and a running
+        handler may need that memory.
+        """
+        while True:
+            if (permit := call.permit) is not None:
+                await permit.acquire(is_load=not self.may_be_partial)
+            claim = _native.Claim(targets, call.request.claim)
+            call.until_end().callback(claim.release)
+            if permit is None or not permit.is_load or not claim.is_waiting:
+                return claim
+
+            permit.leave()
+            await runner.acquire(claim, call.request, self._owner)
+            claim.release()
+
     def settle(self, call: ServerCall, has_succeeded: bool) -> None:
         """Notes the end of a call, which must still own its memory."""
-        if not call.written:
+        if (permit := call.permit) is None:
             return
-        if has_succeeded:
+        if call.written and has_succeeded:
             # Without parameters, `into` means the same arrays each time, even if it makes new memory for them.
-            self._poisoned.repair(self._path, call.written, is_complete=not self._defaults)
-        elif not self.may_be_partial:
-            self._poisoned.add(self._path, call.written)
+            permit.poisoned.repair(self._path, call.written, is_complete=not self._defaults)
+        elif call.written and not self.may_be_partial:
+            permit.poisoned.add(self._path, call.written)
+        permit.end_load()
 
     def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
         """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
@@ -155,3 +179,16 @@ def _example(argument: Any, names: set[str]) -> str:
         if _json.names_in(member) & names:
             return f", such as {key!r:.200}"
     return ""
+
+
+def gate_for(destinations: Iterable[Destination | None]) -> Gate | None:
+    """The gate of a server with these methods, or `None` if none is a load. Servers with a common load share it."""
+    loads = [it for it in destinations if it is not None and not it.may_be_partial]
+    gates = {it.gate for it in loads if it.gate is not None}
+    if len(gates) > 1:
+        raise ValueError("these services have had their loads on different servers: make new Service objects")
+
+    gate = gates.pop() if gates else Gate() if loads else None
+    for it in loads:
+        it.gate = gate
+    return gate

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import inspect
-from collections.abc import AsyncIterable, Callable
+from collections.abc import AsyncIterable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias, TypeVar
 
@@ -21,8 +21,10 @@ from .._payload._chunked import SUFFIX
 from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers, Offer
 from ._context import Context, enter
+from ._decoded_size import Field
 from ._destination import Destination
-from ._poisoning import PoisonedMemory
+from ._gate import Gate
+from ._permit import Paced, Permit
 from ._requests import Requests
 from ._runners import Runner
 
@@ -50,8 +52,9 @@ class Handler:
     takes_call: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
-    poisoned: PoisonedMemory | None = None
-    """Set for all methods of a service in which a failed call can leave arrays partly written."""
+    gate: Gate | None = None
+    """Set for all methods of a server that has a load."""
+    request_types: Sequence[Sequence[Field]] = ()
     offer: Offer = Offer.NEVER
     chunked: ChunkedTransfers | None = None
     """Set for the twin of a method whose arrays travel as a chunked transfer."""
@@ -78,11 +81,16 @@ class Handler:
         call = ServerCall()
         call.begin(request)
         cx = enter(call)
+        permit = None
+        if self.gate is not None:
+            permit = call.permit = Permit(self.gate, self.path, request, self.server_streaming, runner.pause)
         try:
             if self._is_direct:
-                if self.poisoned is not None:
-                    self.poisoned.check()
+                if permit is not None and not permit.try_enter():
+                    await permit.enter()
                 response = self.function(request.message, call if self.takes_call else cx)
+                if permit is not None and (permit.is_overtaken or not permit.is_inside):
+                    await permit.confirm()
                 try:
                     response = response if self.encode is None else self.encode(response, call)
                 except Exception as error:
@@ -92,6 +100,8 @@ class Handler:
                     self._intercept(call, cx, runner) if self.interceptors else self._handle(call, cx, runner)
                 )
                 if self.chunked is not None:
+                    if permit is not None:
+                        permit.leave()
                     await self.chunked.finish(response, call, runner)
 
             if call.sender is None:
@@ -109,6 +119,8 @@ class Handler:
                 raise
         finally:
             request.finish()
+            if permit is not None:
+                permit.leave()
             if call.held is not None:
                 call.held.close()
             if runner.tasks is not None:
@@ -137,6 +149,7 @@ class Handler:
     async def _handle(self, call: ServerCall, cx: Context, runner: Runner) -> Any:
         """What interceptors enclose. Returns the message of the response, which may have left through `call.sender`."""
         has_succeeded = False
+        permit = call.permit
         try:
             message: Any = call.request.message
             if self.chunked is not None and not message:
@@ -144,15 +157,17 @@ class Handler:
             elif self.destination is not None:
                 await self.destination.receive_whole(call, runner)
             elif self.decode_item is not None and (messages := call.request.take_messages()):
-                message = Requests(messages, self.decode_item)
+                message = Requests(messages, self.decode_item, permit)
             elif self.decode is not None:
                 message = self.decode(message)
 
-            if self.poisoned is not None and self.destination is None:
-                self.poisoned.check()
+            if permit is not None and self.destination is None:
+                await permit.enter()
             result = self.function(message, call if self.takes_call else cx)
             if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
-                result = await result
+                result = await (result if permit is None or permit.is_load else permit.run(result))
+            if permit is not None:
+                await permit.confirm()
             has_succeeded = True
         finally:
             # This happens before an interceptor releases its lock. A result that cannot leave poisons nothing.
@@ -169,7 +184,7 @@ class Handler:
 
     async def _stream(self, result: Any, call: ServerCall, runner: Runner) -> None:
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
-        iterator = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
+        iterator: Any = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
         encode = self.encode
         assert encode is not None
@@ -177,10 +192,9 @@ class Handler:
         await self._to_host(call, runner)
         sender = call.open()
         send = sender.send if self.is_async else sender.send_at_once
+        permit = call.permit
         try:
-            async for item in iterator:
-                if self.poisoned is not None and self.destination is None:
-                    self.poisoned.check()
+            async for item in iterator if permit is None else Paced(iterator, permit):
                 try:
                     message: Encoded
                     if isinstance(item, WITH_ATTACHMENTS):
@@ -198,6 +212,8 @@ class Handler:
                     raise self._unsendable(error) from None
                 # That has made a copy, and the generator may want to resize or close this memory.
                 del message
+                if permit is not None:
+                    permit.leave()
                 if sending is not None and not await runner.wait(sending):
                     raise Cancelled("nobody reads the stream any more")
         finally:

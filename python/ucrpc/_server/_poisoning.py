@@ -1,4 +1,4 @@
-"""Keeps a service from answering with arrays that a failed load has left partly written."""
+"""Keeps a server from answering with arrays that a failed load has left partly written."""
 
 import bisect
 import itertools
@@ -14,16 +14,19 @@ Span: TypeAlias = tuple[int, int]
 
 
 class PoisonedMemory:
-    """The memory of one service that calls have written before they failed. Any thread may use it."""
+    """The memory of one server that calls have written before they failed. Any thread may use it."""
 
     def __init__(self) -> None:
         self._spans: dict[Span, str] = {}
         """The value is the path of the method that has failed."""
 
+    def __bool__(self) -> bool:
+        return bool(self._spans)
+
     def check(self) -> None:
         if self._spans and (path := next(iter(self._spans.copy().values()), None)):
             raise Unavailable(
-                f"a call of {path} has failed after it began to write the server's arrays, so the service waits for a "
+                f"a call of {path} has failed after it began to write the server's arrays, so the server waits for a "
                 "call that loads them again. If partial writes are harmless, give that method partial_into=True"
             )
 

@@ -1,6 +1,7 @@
 """The stream that a handler reads."""
 
 import asyncio
+import contextlib
 import copy
 import functools
 import threading
@@ -12,6 +13,7 @@ from .._codec._stream_hints import declares_stream
 from .._codec._stream_items import Decoder, with_attachment
 from .._core._file import File, for_writing
 from .._core._reactor import finish
+from ._permit import Permit
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -25,8 +27,10 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
     reads it.
     """
 
-    def __init__(self, messages: _native.Receiver, decode: Decoder[Any]):
+    def __init__(self, messages: _native.Receiver, decode: Decoder[Any], permit: Permit | None = None):
         self._messages = messages
+        # A load must not wait for a client.
+        self._waiting = contextlib.nullcontext if permit is None else permit.allow_loads
         self._decode: Decoder[T_co] = decode
         # The native stream wakes only its last reader.
         self._reading = threading.Lock()
@@ -36,7 +40,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         if _runs_on_loop():
             raise RuntimeError("this would block the loop that receives the messages: use `async for`")
         ready = self._messages.ready()
-        with self._reading:
+        with self._waiting(), self._reading:
             ready.wait()
             message = self._messages.pop()
         if message is None:
@@ -48,7 +52,8 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
 
     async def __anext__(self) -> T_co:
         async with self._reading_on_loop:
-            await finish(self._messages.ready())
+            with self._waiting():
+                await finish(self._messages.ready())
             message = self._messages.pop()
         if message is None:
             raise StopAsyncIteration
@@ -72,12 +77,13 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         writing = self._messages.write_to(for_writing(file))
         if _runs_on_loop():
             return self._finish_on_loop(writing)
-        with self._reading:
+        with self._waiting(), self._reading:
             return writing.wait()
 
     async def _finish_on_loop(self, writing: _native.Op) -> Any:
         async with self._reading_on_loop:
-            return await finish(writing)
+            with self._waiting():
+                return await finish(writing)
 
 
 def _runs_on_loop() -> bool:

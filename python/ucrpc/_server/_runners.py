@@ -21,6 +21,7 @@ from .._payload import _ownership
 from .._payload._ownership import Owner
 from ._async_bridge import AsyncBridge
 from ._call import check_alive
+from ._permit import Pause
 
 T = TypeVar("T")
 
@@ -65,6 +66,8 @@ class Runner(abc.ABC):
 
     host: _native.Host | None = None
     """The dispatcher, if a handler may block while it runs that."""
+    pause: Pause | None = None
+    """How a thread waits for its permit."""
     tasks: dict[int, asyncio.Task[None]] | None = None
     """The tasks of the running calls, by the ids of their requests. Each removes itself."""
 
@@ -102,6 +105,7 @@ class OnThread(Runner):
     def __init__(self, loop: Callable[[], asyncio.AbstractEventLoop], host: _native.Host | None = None):
         self._loop = loop
         self.host = host
+        self.pause = self._pause
 
     async def wait(self, step: Step) -> Any:
         return step.wait() if isinstance(step, _native.Op) else self._block(*step)
@@ -115,6 +119,10 @@ class OnThread(Runner):
         except TimeoutError:
             return False
         return True
+
+    async def _pause(self, op: _native.Op, request: _native.Request) -> None:
+        self._ends_soon(op)
+        check_alive(request)
 
     async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
         start = time.monotonic()

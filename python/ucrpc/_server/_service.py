@@ -1,7 +1,6 @@
 """Services that are made of functions, without a `.proto` file."""
 
 import abc
-import dataclasses
 import functools
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
 from typing import Any, ParamSpec, Self, TypeAlias, TypeVar, overload
@@ -19,7 +18,6 @@ from ._chunked_calls import Offer
 from ._context import Context
 from ._destination import Chooser, Destination, Into
 from ._handler import Handler
-from ._poisoning import PoisonedMemory
 from ._requests import Requests
 
 P = ParamSpec("P")
@@ -44,7 +42,7 @@ class _ServedMethod:
         self._function = method._function
         self._signature = method._signature
 
-    def handler(self, into: Into | None, poisoned: PoisonedMemory) -> Handler:
+    def handler(self, into: Into | None) -> Handler:
         if isinstance(signature := self._signature, TypedSignature) and signature.upload is not None:
             if into is not None:
                 raise TypeError(f"{self._path} takes a stream, so it cannot have into")
@@ -58,7 +56,7 @@ class _ServedMethod:
                 takes_call=True,
             )
 
-        destination = None if into is None else Destination(self._path, into, self._function, self._signature, poisoned)
+        destination = None if into is None else Destination(self._path, into, self._function, self._signature)
         common = (self._path, self._serve, is_async(self._function))
         if self._signature.is_stream:
             return Handler(
@@ -126,7 +124,6 @@ class Service(Servable):
         self._name = name
         self._is_typed = typed
         self._handlers: dict[str, Handler] = {}
-        self._poisoned = PoisonedMemory()
 
     @classmethod
     def of(
@@ -198,9 +195,18 @@ class Service(Servable):
         - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
           written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
           parameter that it names, and so does another value there that does not fit an annotation without classes.
-        - If the transfer or the function fails after that, the service's other methods raise `Unavailable` until calls
-          have loaded those arrays again. `partial_into` declares such partial writes harmless, as in a cache whose
-          function marks a page as valid.
+        - The call is a *load*: from then on until its function has returned, no other handler of the server runs,
+          except for the calls that this function makes. It first waits for the running handlers, and new calls wait for
+          it. After 1 s, and then at intervals that double, it logs that and lets the waiting calls pass. A plain call
+          keeps its worker while it waits.
+        - A stream delays a load only while it makes an item. It does not while it waits for its client, inside
+          `Context.allow_loads`, for an `Event`, a `Condition` or a `Queue` of the standard library, or in an
+          `asyncio.sleep` of at least 1 s. A plain stream that wakes from such an object while the arrays are written
+          fails with `Unavailable`, unless it waits inside `allow_loads`.
+        - If the transfer or the function of a load fails, the server is not ready, and its other methods raise
+          `Unavailable`, until calls have loaded those arrays again.
+        - `partial_into` declares partial writes harmless, as in a buffer for inputs, or in a cache whose function marks
+          a page as valid. Such a call is no load.
         - The call owns that memory from then on, until its handler has returned and its result is taken. It waits for
           other calls of this process that receive into any of these bytes. A plain handler keeps its thread meanwhile.
           The first wait of more than 1 s gets a warning in the log.
@@ -259,7 +265,7 @@ class Service(Servable):
         return function
 
     def _add_method(self, method: Method[..., Any], into: Into | None) -> None:
-        self._add(_ServedMethod(method).handler(into, self._poisoned))
+        self._add(_ServedMethod(method).handler(into))
 
     def _add(self, handler: Handler) -> None:
         if handler.path in self._handlers:
@@ -267,7 +273,4 @@ class Service(Servable):
         self._handlers[handler.path] = handler
 
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
-        handlers = list(self._handlers.values())
-        if any(it.destination and not it.destination.may_be_partial for it in handlers):
-            handlers = [dataclasses.replace(it, poisoned=self._poisoned) for it in handlers]
-        return self._name, handlers
+        return self._name, list(self._handlers.values())

@@ -1,0 +1,349 @@
+"""A load runs alone on its server, without a lock of the program's, and waits only for calls that use the model."""
+
+import asyncio
+import collections
+import contextlib
+import itertools
+import os
+import queue
+import sys
+import threading
+import time
+from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import numpy as np
+import pytest
+from support import PATIENCE, listen_address, start, until
+from test_damage import damage
+from test_ownership import NAME, model, steps_in
+from test_production import get
+
+import ucrpc
+from ucrpc._arrays._dtypes import Array
+from ucrpc._payload import _ownership
+from ucrpc._server._destination import Destination
+
+KINDS = pytest.mark.parametrize("kind", ["plain", "async"])
+
+
+class Engine:
+    """Its methods note in `begun` that they run."""
+
+    def __init__(self, state: dict[str, Array]):
+        self.state = state
+        self.step = 0
+        self.begun: list[str] = []
+        self.steps: queue.Queue[int] = queue.Queue()
+        self.released = threading.Event()
+        self.own: Any = None
+
+    def load(self, step: int, state: dict[str, Array]) -> None:
+        self.begun.append("load")
+        self.step = step
+        self.steps.put(step)
+
+    def load_and_read(self, state: dict[str, Array]) -> set[int]:
+        return set(self.own.read())
+
+    def read(self, mark: str = "read") -> set[int]:
+        self.begun.append(mark)
+        return steps_in(self.state)
+
+    def hold(self, then: str) -> set[int]:
+        self.begun.append("hold")
+        assert self.released.wait(PATIENCE)
+        if then == "load":
+            self.own.load(7, model(7))
+        return set(self.own.read()) if then == "read" else steps_in(self.state)
+
+    def poll(self, after: int) -> set[int]:
+        with ucrpc.context().allow_loads():
+            self.begun.append("poll")
+            until(lambda: self.step > after)
+        return steps_in(self.state)
+
+    def follow(self) -> Iterator[set[int]]:
+        while True:
+            yield steps_in(self.state)
+            self.begun.append("follow")
+            if self.steps.get(timeout=PATIENCE) < 0:
+                return
+
+    def score(self, prompts: Iterator[int]) -> Iterator[set[int]]:
+        for _ in prompts:
+            yield steps_in(self.state)
+
+    def tokens(self) -> Iterator[set[int]]:
+        while True:
+            first = self._corner(0)
+            time.sleep(0.02)
+            yield {first, self._corner(-1)}
+
+    def _corner(self, end: int) -> int:
+        return int(list(self.state.values())[end][end])
+
+
+class AsyncEngine(Engine):
+    def __init__(self, state: dict[str, Array]):
+        super().__init__(state)
+        self.changed = asyncio.Event()
+
+    async def load(self, step: int, state: dict[str, Array]) -> None:  # type: ignore[override]
+        super().load(step, state)
+        self.changed.set()
+
+    async def load_and_read(self, state: dict[str, Array]) -> set[int]:  # type: ignore[override]
+        return await asyncio.to_thread(super().load_and_read, state)
+
+    async def read(self, mark: str = "read") -> set[int]:  # type: ignore[override]
+        return super().read(mark)
+
+    async def hold(self, then: str) -> set[int]:  # type: ignore[override]
+        return await asyncio.to_thread(super().hold, then)
+
+    async def poll(self, after: int) -> set[int]:  # type: ignore[override]
+        with ucrpc.context().allow_loads():
+            self.begun.append("poll")
+            await self.changed.wait()
+        return steps_in(self.state)
+
+    async def _changes(self) -> AsyncIterator[None]:
+        while True:
+            self.begun.append("follow")
+            await asyncio.wait_for(self.changed.wait(), PATIENCE)
+            self.changed.clear()
+            yield
+
+    async def follow(self) -> AsyncIterator[set[int]]:  # type: ignore[override]
+        yield steps_in(self.state)
+        async for _ in self._changes():
+            yield steps_in(self.state)
+
+    async def score(self, prompts: AsyncIterator[int]) -> AsyncIterator[set[int]]:  # type: ignore[override]
+        async for _ in prompts:
+            yield steps_in(self.state)
+
+    async def tokens(self) -> AsyncIterator[set[int]]:  # type: ignore[override]
+        while True:
+            first = self._corner(0)
+            await asyncio.sleep(0.02)
+            yield {first, self._corner(-1)}
+
+
+@contextlib.contextmanager
+def serving(kind: str, state: dict[str, Array] | None = None) -> Iterator[tuple[Engine, Any, ucrpc.Server]]:
+    engine = (Engine if kind == "plain" else AsyncEngine)(state or model(0))
+    into = dict.fromkeys(["load", "load_and_read"], lambda: {"state": engine.state})
+    other = ucrpc.Service("test.Other")
+
+    @other.raw
+    def ping(message: bytes, cx: ucrpc.Context) -> bytes:
+        return message
+
+    service = ucrpc.Service.of(engine, NAME, into=into)
+    with ucrpc.Server(listen_address("tcp"), service, other, workers=4, http=True) as server:
+        with ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
+            engine.own = channel.proxy(Engine, NAME)
+            yield engine, engine.own, server
+        engine.released.set()
+        engine.steps.put(-1)
+        server.close(0)
+
+
+def until_waiting(server: ucrpc.Server, calls: int) -> None:
+    gate: Any = server._plan._gate
+    until(lambda: len(gate._queue) == calls)
+
+
+@pytest.fixture
+def patient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No load lets the calls behind it pass."""
+    monkeypatch.setattr(_ownership, "PATIENCE", 2 * PATIENCE)
+
+
+TRAINER = """
+import sys, numpy as np, ucrpc
+state = {f"layers.{n}": np.empty(1 << 20, "int32") for n in range(int(sys.argv[2]))}
+load = ucrpc.Channel(sys.argv[1], timeout=60, max_message=4 << 30).bind("test.Engine/load")
+print("ready", flush=True)
+for line in sys.stdin:
+    for array in state.values():
+        array.fill(int(line))
+    load(step=int(line), state=state)
+    print("loaded", flush=True)
+"""
+
+
+@KINDS
+def test_no_token_of_100_streams_comes_from_two_versions(kind: str) -> None:
+    """The model has 200 MiB in the long run. A trainer is killed while its load is being written."""
+    layers, trainers = (50, 6) if os.environ.get("UCRPC_LONG") else (18, 2)
+    seen: collections.Counter[frozenset[int]] = collections.Counter()
+    refusals: list[str] = []
+    is_over = threading.Event()
+
+    async def consume(remote: Any) -> None:
+        while not is_over.is_set():
+            try:
+                async with remote.tokens() as tokens:
+                    async for token in tokens:
+                        seen[frozenset(token)] += 1
+                        if is_over.is_set():
+                            return
+            except ucrpc.Unavailable as error:
+                refusals.append(error.message)
+                await asyncio.sleep(0.1)
+
+    async def consume_all(address: str) -> None:
+        remote = ucrpc.AsyncChannel(address, timeout=PATIENCE).proxy(Engine, NAME)
+        await asyncio.gather(*(consume(remote) for _ in range(100)))
+
+    state = {f"layers.{n}": np.zeros(1 << 20, "int32") for n in range(layers)}
+    with serving(kind, state) as (engine, _, server), ThreadPoolExecutor(1) as pool, contextlib.ExitStack() as stack:
+        stack.callback(is_over.set)
+        consumers = pool.submit(asyncio.run, consume_all(server.address))
+        steps = itertools.count(1)
+        # A kill can come too late to break its load off.
+        for attempt in range(trainers + 10):
+            if attempt >= trainers and refusals:
+                break
+            with start(sys.executable, "-c", TRAINER, server.address, str(layers)) as trainer:
+                for step in itertools.islice(steps, 2):
+                    print(step, file=trainer.process.stdin, flush=True)
+                    trainer.line()
+                    until(lambda: seen[frozenset({step})] >= 100 or consumers.done())  # noqa: B023
+                print(step := next(steps), file=trainer.process.stdin, flush=True)
+                until(lambda: engine._corner(0) == step)  # noqa: B023
+            until(lambda: refusals or engine.step == step)  # noqa: B023
+        is_over.set()
+        consumers.result()
+    assert [it for it in seen if len(it) > 1] == []
+    assert refusals and all("has failed after it began to write" in it for it in refusals)
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_load_waits_for_running_calls_and_new_ones_follow_it_in_order(kind: str) -> None:
+    with serving(kind) as (engine, remote, server):
+        calls = [ucrpc.future(remote.hold, "")]
+        until(lambda: engine.begun)
+        later: list[Any] = [(remote.load, 1, model(1)), (remote.read, "a"), (remote.read, "b")]
+        for number, (method, *arguments) in enumerate(later):
+            calls.append(ucrpc.future(method, *arguments))
+            until_waiting(server, number + 1)
+        engine.released.set()
+        assert [it.result() for it in calls] == [{0}, None, {1}, {1}]
+        assert engine.begun[:2] == ["hold", "load"] and (kind == "plain" or engine.begun[2:] == ["a", "b"])
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_subscription_a_long_poll_and_a_silent_client_delay_no_load(kind: str) -> None:
+    prompts: queue.Queue[int | None] = queue.Queue()
+    with serving(kind) as (engine, remote, _):
+        following = remote.follow()
+        scores = remote.score(iter(prompts.get, None))
+        prompts.put(0)
+        assert next(following) == next(scores) == {0}
+        polling = ucrpc.future(remote.poll, 0)
+        until(lambda: {"poll", "follow"} <= {*engine.begun})
+
+        for step in (1, 2):
+            remote.load(step, model(step))
+            prompts.put(0)
+            assert next(following) == next(scores) == {step}
+            assert polling.result() == {1}
+        prompts.put(None)
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_stream_that_wakes_during_a_load_sends_no_half_model(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    begin_handler = Destination.begin_handler
+
+    def wake_first(destination: Destination, call: Any) -> None:
+        engine.state["layers.0"].fill(-1)
+        engine.steps.put(0)
+        # The stream's permit stays in the gate until that thread has made its item.
+        until(lambda: not call.permit._gate._readers)
+        engine.state["layers.0"].fill(1)
+        begin_handler(destination, call)
+
+    monkeypatch.setattr(Destination, "begin_handler", wake_first)
+    with serving(kind) as (engine, remote, _):
+        following = remote.follow()
+        next(following)
+        until(lambda: "follow" in engine.begun)
+        remote.load(1, model(1))
+        if kind == "plain":
+            with pytest.raises(ucrpc.Unavailable, match="allow_loads"):
+                next(following)
+        else:
+            assert next(following) == {1}
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_handler_may_call_its_own_server(kind: str) -> None:
+    with serving(kind) as (engine, remote, server):
+        holding = ucrpc.future(remote.hold, "read")
+        until(lambda: engine.begun)
+        loading = ucrpc.future(remote.load, 1, model(1))
+        until_waiting(server, 1)
+        engine.released.set()
+        assert (holding.result(), loading.result()) == ({0}, None)
+
+        assert remote.load_and_read(model(2)) == {2}
+        assert remote.hold("load") == {7}
+
+
+@KINDS
+def test_calls_pass_a_load_that_waits_for_long(
+    kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_ownership, "PATIENCE", 0.01)
+    with serving(kind) as (engine, remote, _):
+        holding = ucrpc.future(remote.hold, "")
+        until(lambda: engine.begun)
+        loading = ucrpc.future(remote.load, 1, model(1))
+        until(lambda: any("load is waiting for a call of test.Engine/hold" in it for it in caplog.messages))
+        assert remote.read() == {0}
+        engine.released.set()
+        assert (holding.result(), loading.result()) == ({0}, None)
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_load_that_gives_up_frees_the_calls_behind_it(kind: str) -> None:
+    with serving(kind) as (engine, remote, server):
+        holding = ucrpc.future(remote.hold, "")
+        until(lambda: engine.begun)
+        with pytest.raises(ucrpc.DeadlineExceeded):
+            ucrpc.Channel(server.address, timeout=0.2).proxy(Engine, NAME).load(1, model(1))
+        assert remote.read() == {0}
+        engine.released.set()
+        holding.result()
+
+
+@KINDS
+def test_a_broken_load_stops_all_services_and_the_health_check(kind: str) -> None:
+    with serving(kind) as (_, remote, server), ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
+        damage(server.address)
+        with pytest.raises(ucrpc.Unavailable, match="Engine/load has failed"):
+            channel.call("test.Other/ping")
+        assert get(server, "/readyz")[0] == 503
+
+        remote.load(1, model(1))
+        assert channel.call("test.Other/ping", b"a").message == b"a"
+        assert get(server, "/readyz")[0] == 200
+
+
+def test_servers_with_the_same_service_share_its_state() -> None:
+    engine = Engine(model(0))
+    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}})
+    with ucrpc.Server(listen_address("tcp"), service) as first, ucrpc.Server(listen_address("tcp"), service) as second:
+        damage(first.address)
+        with pytest.raises(ucrpc.Unavailable, match="Engine/load has failed"):
+            ucrpc.Channel(second.address, timeout=PATIENCE).proxy(Engine, NAME).read()

@@ -1,0 +1,182 @@
+"""Keeps the handlers of a server and its loads apart. `_permit` is one call's side of this.
+
+A *load* is a call that receives into the server's own arrays, unless partial writes are harmless. It runs alone. All
+other calls are *readers*, and run side by side. Calls enter in the order of their arrival, with three exceptions:
+
+- A call that a running handler has made passes those that wait, because they may be waiting for that handler.
+- A load that has waited for long lets the readers behind it pass. They may be such calls, which have come by a way that
+  does not show their origin.
+- A load *overtakes* a plain stream that waits for an event. A thread cannot be kept from waking, so the stream fails if
+  it does that while the arrays are written.
+"""
+
+import functools
+import math
+import sys
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Protocol
+
+from .. import _native
+from .._core._threads import new_lock
+from ._poisoning import PoisonedMemory
+from ._quiet import waits_for_event
+
+# A plain stream that has worked on its item for fewer seconds is likely to wake soon, so a load waits for it.
+_QUIET_AFTER = 0.25
+
+
+class Readiness(Protocol):
+    def set_ready(self, is_ready: bool) -> None: ...
+
+
+class Visitor:
+    """A call as the gate sees it. Only the gate changes these attributes, except for `since`."""
+
+    __slots__ = ("has_seen_half", "is_inside", "is_load", "is_overtaken", "path", "request", "since", "thread")
+
+    path: str
+    request: _native.Request
+    is_load: bool
+    is_inside: bool
+    is_overtaken: bool
+    """A load has begun although this reader was inside."""
+    has_seen_half: bool
+    """It has run while a load was writing."""
+    thread: int
+    since: float
+    """When a plain stream began its current item. It is infinite for other calls."""
+
+
+class Gate:
+    """Any thread may use it."""
+
+    def __init__(self) -> None:
+        self.poisoned = PoisonedMemory()
+        self.servers: weakref.WeakSet[Readiness] = weakref.WeakSet()
+        self._lock = new_lock()
+        self._readers: set[Visitor] = set()
+        # Each load after the first is a call that the one before has made.
+        self._loads: list[Visitor] = []
+        self._writer: Visitor | None = None
+        # The calls that wait, each with the function that wakes it. Those of running handlers have their own queue.
+        self._queue: dict[Visitor, Callable[[], object]] = {}
+        self._nested: dict[Visitor, Callable[[], object]] = {}
+        self._reported: set[str] = set()
+        self.starting: set[Visitor] = set()
+        """The async calls that have waited, and whose tasks have not gone on yet. New calls must not pass them."""
+
+    def try_enter(self, reader: Visitor) -> bool:
+        with self._lock:
+            if self._loads or self._queue or self._nested:
+                return False
+            self._readers.add(reader)
+            reader.is_inside = True
+            return True
+
+    def enqueue(self, visitor: Visitor, wake: Callable[[], object]) -> None:
+        """Calls `wake`, with the gate's lock, as soon as `visitor` is inside. That may be now."""
+        request = visitor.request
+        with self._lock:
+            inside = (it for group in (self._loads, self._readers) for it in group)
+            is_nested = request.has_caller and any(request.is_caused_by(it.request) for it in inside)
+            (self._nested if is_nested else self._queue)[visitor] = wake
+            self._advance()
+
+    def leave(self, visitor: Visitor) -> None:
+        """Also gives up a place in the queue."""
+        with self._lock:
+            if visitor.is_overtaken:
+                visitor.has_seen_half |= self._writer is not None
+                visitor.is_overtaken = False
+            if visitor.is_load and visitor.is_inside:
+                self._end_load(visitor)
+            self._readers.discard(visitor)
+            visitor.is_inside = False
+            if self._queue or self._nested:
+                self._queue.pop(visitor, None)
+                self._nested.pop(visitor, None)
+                self._advance()
+
+    def end_writing(self, load: Visitor) -> None:
+        """Notes that a load has all its arrays, so that the calls of its handler may enter."""
+        with self._lock:
+            self._end_writing(load)
+            self._advance()
+
+    def end_load(self, load: Visitor) -> None:
+        """Makes a reader of a load whose handler has ended, so that its result can still be read from the arrays."""
+        for server in list(self.servers):
+            server.set_ready(not self.poisoned)
+        with self._lock:
+            if load.is_load and load.is_inside:
+                self._end_load(load)
+                self._readers.add(load)
+                self._advance()
+
+    def look_again(self) -> None:
+        """Finds the streams that have become quiet."""
+        with self._lock:
+            self._advance()
+
+    def let_readers_pass(self, load: Visitor) -> set[str]:
+        """Admits the readers that wait behind `load`, and returns those of its obstacles' methods that are new."""
+        with self._lock:
+            obstacles = {it.path for it in self._loads or self._obstacles()} if not load.is_inside else set()
+            if not self._loads and load is next(iter(self._nested or self._queue), None):
+                for reader in [it for it in self._queue if not it.is_load]:
+                    self._admit(reader, self._queue)
+            obstacles -= self._reported
+            self._reported |= obstacles
+            return obstacles
+
+    def _end_writing(self, load: Visitor) -> None:
+        if self._writer is not load:
+            return
+        self._writer = None
+        if streams := [it for it in self._readers if it.is_overtaken and it.since != math.inf]:
+            frames = sys._current_frames()
+            for it in streams:
+                it.has_seen_half |= not (waits_for_event(frames.get(it.thread)) or self._has_pending_load(it))
+
+    def _end_load(self, load: Visitor) -> None:
+        self._end_writing(load)
+        self._loads.remove(load)
+        load.is_load = False
+
+    def _advance(self) -> None:
+        for visitor in list(self._nested):
+            if self._is_free_for(visitor):
+                self._admit(visitor, self._nested)
+        while self._queue and not self._nested and self._is_free_for(first := next(iter(self._queue))):
+            self._admit(first, self._queue)
+
+    def _is_free_for(self, visitor: Visitor) -> bool:
+        if self._loads and (self._writer is not None or not visitor.request.is_caused_by(self._loads[-1].request)):
+            return False
+        return not visitor.is_load or next(self._obstacles(), None) is None
+
+    def _obstacles(self) -> Iterator[Visitor]:
+        """The readers for which a load must wait."""
+        frames = functools.cache(sys._current_frames)
+        long_ago = time.monotonic() - _QUIET_AFTER
+        for it in self._readers:
+            is_quiet = it.since < long_ago and waits_for_event(frames().get(it.thread))
+            if not is_quiet and not self._has_pending_load(it):
+                yield it
+
+    def _has_pending_load(self, reader: Visitor) -> bool:
+        """Returns true if the handler of `reader` has made a call that is a load, for which it presumably waits."""
+        return any(it.is_load and it.request.is_caused_by(reader.request) for it in (*self._nested, *self._loads))
+
+    def _admit(self, visitor: Visitor, queue: dict[Visitor, Callable[[], object]]) -> None:
+        if visitor.is_load:
+            for reader in self._readers:
+                reader.is_overtaken |= not visitor.request.is_caused_by(reader.request)
+            self._loads.append(visitor)
+            self._writer = visitor
+        else:
+            self._readers.add(visitor)
+        visitor.is_inside = True
+        queue.pop(visitor)()
