@@ -3,9 +3,11 @@
 import asyncio
 import dataclasses
 import decimal
+import functools
 import random
+import re
 import struct
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -16,7 +18,7 @@ from support import PATIENCE, listen_address, run_script
 
 import ucrpc
 from ucrpc import _native
-from ucrpc._arrays import _arrow, _layout
+from ucrpc._arrays import _arrow, _arrow_check, _layout
 
 WORDS = ["a", None, "ü", "longer than twelve bytes", "a"]
 MIXED = pa.record_batch(
@@ -103,7 +105,9 @@ def channel(transport: str) -> Iterator[ucrpc.Channel]:
 
 def assert_same(received: Iterable[Any], sent: list[Any]) -> None:
     for ours, theirs in zip(received, sent, strict=True):
-        assert type(ours) is type(theirs) and ours.equals(theirs, check_metadata=True)
+        assert type(ours) is type(theirs) and ours.schema.equals(theirs.schema, check_metadata=True)
+        # A dictionary loses the values that no row uses, and `equals` would compare those.
+        assert ours.equals(theirs) or ours.to_pydict() == theirs.to_pydict()
 
 
 def ipc(value: Any, **options: Any) -> bytes:
@@ -259,6 +263,137 @@ def test_damaged_data_is_refused_or_safe_to_use(dropped: list[str]) -> None:
         else:
             pa.concat_batches([batch, batch]).validate(full=True)
     assert 0 < refused < 3000
+
+
+ROWS = 1000
+MAILS = [f"customer-{it:04}@example.org" for it in range(ROWS)]
+STEPS = pa.array(range(ROWS + 1), pa.int32())
+LEAVES = {
+    "string": pa.array(MAILS),
+    "large": pa.array(MAILS, pa.large_string()),
+    "view": pa.array(MAILS, pa.string_view()),
+    "dictionary": pa.array(MAILS).dictionary_encode(),
+    "ordered views": pa.DictionaryArray.from_arrays(STEPS[:ROWS], pa.array(MAILS, pa.string_view()), ordered=True),
+}
+ZEROS = pa.array([0] * ROWS, pa.int8())
+NESTINGS: dict[str, Callable[[Any], Any]] = {
+    "alone": lambda it: it,
+    "list": lambda it: pa.ListArray.from_arrays(STEPS, it),
+    "list view": lambda it: pa.ListViewArray.from_arrays(STEPS[:ROWS], [1] * ROWS, it),
+    "fixed list": lambda it: pa.FixedSizeListArray.from_arrays(it, 1),
+    "struct": lambda it: pa.StructArray.from_arrays([ZEROS, it, it], ["a", "b", "c"]),
+    "map": lambda it: pa.MapArray.from_arrays(STEPS, STEPS[:ROWS], it),
+    "dense union": lambda it: pa.UnionArray.from_dense(ZEROS, STEPS[:ROWS], [it, ZEROS]),
+    "sparse union": lambda it: pa.UnionArray.from_sparse(ZEROS, [it, ZEROS]),
+    "runs": lambda it: pa.RunEndEncodedArray.from_arrays(STEPS[1:], it),
+    "extension": lambda it: pa.ExtensionArray.from_storage(pa.opaque(it.type, "mail", "test"), it),
+    "dictionary": lambda it: pa.DictionaryArray.from_arrays(STEPS[:ROWS], pa.StructArray.from_arrays([it], ["a"])),
+}
+
+
+def mails_in(stream: Any) -> set[int]:
+    return {int(it) for it in re.findall(rb"customer-(\d{4})", bytes(stream))}
+
+
+@pytest.mark.parametrize("nesting", NESTINGS)
+@pytest.mark.parametrize("leaf", LEAVES)
+def test_a_slice_carries_only_its_own_rows(leaf: str, nesting: str) -> None:
+    whole = pa.record_batch({"x": NESTINGS[nesting](LEAVES[leaf])})
+    # The second batch of a schema may be written with a schema from the cache.
+    for rows in ([7], [8], [], range(3, 900), range(ROWS)):
+        sent = whole.slice(min(rows, default=5), len(rows))
+        stream = _arrow.write(sent)
+        assert mails_in(stream) == set(rows) and len(stream) < 2500 + 120 * len(rows)
+        assert_same([_arrow.read(pa.RecordBatch, stream)], [sent])
+
+    table = pa.Table.from_batches([whole.slice(900, 2), whole.slice(7, 1)])
+    stream = _arrow.write(table)
+    assert mails_in(stream) == {7, 900, 901}
+    assert_same([_arrow.read(pa.Table, stream)], [table])
+
+
+def views_of(text: bytes, ranges: Sequence[tuple[int, int] | None]) -> Any:
+    def view(start: int, length: int) -> bytes:
+        part = text[start : start + min(length, 12)]
+        return struct.pack("<i4sii", length, part, 0, start) if length > 12 else struct.pack("<i12s", length, part)
+
+    valid = pa.array([it is not None for it in ranges]).buffers()[1]
+    views = pa.py_buffer(b"".join(view(*it or (0, len(text))) for it in ranges))
+    return pa.Array.from_buffers(pa.string_view(), len(ranges), [valid, views, pa.py_buffer(text)])
+
+
+def test_filtered_rows_and_the_numbers_after_a_slice_stay_behind() -> None:
+    text = "".join(MAILS).encode()
+    scattered = views_of(text, [(25 * 9, 25), None, (25 * 2, 50), (25 * 3, 25), (0, 5)])
+    lists = pa.ListViewArray.from_arrays([9, 2, 3], [1, 2, 1], LEAVES["string"])
+    for column in (scattered, lists, LEAVES["dictionary"].take([9, None, 3, 2])):
+        stream = _arrow.write(sent := pa.record_batch({"x": column}))
+        assert mails_in(stream) == {2, 3, 9}
+        assert_same([_arrow.read(pa.RecordBatch, stream)], [sent])
+
+    salaries = pa.record_batch({"salary": [1, 2, 0x0123456789ABCDEF]})
+    for sent in (salaries.slice(0, 2), salaries.slice(1, 1), pa.table(salaries).slice(0, 2)):
+        assert numbers(0x0123456789ABCDEF) not in bytes(_arrow.write(sent))
+
+
+def test_shared_parts_travel_once_and_are_validated_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    checked: list[int] = []
+    check = _arrow_check._Checker.check
+
+    def counting(self: Any, chunks: list[Any]) -> None:
+        checked.append(sum(map(len, chunks)))
+        check(self, chunks)
+
+    monkeypatch.setattr(_arrow_check._Checker, "check", counting)
+    for nesting in ("alone", "struct"):
+        checked.clear()
+        table = pa.Table.from_batches(pa.table({"x": NESTINGS[nesting](LEAVES["dictionary"])}).to_batches(10))
+        stream = _arrow.write(table)
+        assert _arrow.read(pa.Table, stream).equals(table)
+        assert bytes(stream).count(b"customer-0007") <= 2 and sum(checked) <= 3 * ROWS
+
+    # Reading each of these views would take hours.
+    text = "ü".encode() * (4 << 20)
+    shared = pa.record_batch({"x": views_of(text, [(2 * it, len(text) - 2 * it) for it in range(100_000)] * 5)})
+    stream = _arrow.write(shared)
+    assert len(stream) < 3 * len(text)
+    assert _arrow.read(pa.RecordBatch, stream)["x"][99_999].as_py() == text[199_998:].decode()
+
+
+def is_valid(check: Callable[[], object]) -> bool:
+    try:
+        check()
+    except (pa.ArrowException, OSError, ValueError):
+        return False
+    return True
+
+
+def test_views_of_shared_text_are_valid_if_arrow_says_so() -> None:
+    draw, verdicts = random.Random(0), []
+    for _ in range(400):
+        text = b"".join(draw.choices([b"a", "ü".encode(), "€".encode(), b"\xff"], [200, 20, 20, 1], k=150))
+        ranges = [(draw.randrange(20), draw.choice([3, 130])) for _ in range(2)]
+        batch = pa.record_batch({"x": views_of(text, [*ranges, None] * 20)})
+        verdicts.append(is_valid(functools.partial(batch.validate, full=True)))
+        assert is_valid(functools.partial(_arrow.read, pa.RecordBatch, ipc(batch))) == verdicts[-1]
+    assert 50 < sum(verdicts) < 350
+
+
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_damaged_dictionaries_and_views_pass_only_if_arrow_accepts_them(nesting: str) -> None:
+    draw, refused = random.Random(0), 0
+    for leaf in ("view", "dictionary"):
+        whole = bytes(_arrow.write(pa.record_batch({"x": NESTINGS[nesting](LEAVES[leaf])}).slice(3, 4)))
+        for _ in range(200):
+            data = bytearray(whole)
+            data[-draw.randrange(9, 400)] = draw.choice([0, 1, 0x7F, 0xFF])
+            try:
+                batch = _arrow.read(pa.RecordBatch, _native.copy_of([data]))
+            except _layout.Malformed:
+                refused += 1
+            else:
+                batch.validate(full=True)
+    assert 0 < refused < 400
 
 
 def test_pyarrow_is_not_imported_for_a_peers_data() -> None:

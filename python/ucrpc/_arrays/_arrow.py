@@ -5,11 +5,15 @@ pyarrow is never imported here. A program that has one of its values or annotati
 
 import functools
 import sys
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import numpy as np
 
 from .. import _native
+from ._arrow_check import validate
+from ._arrow_parts import refers
+from ._arrow_trim import has_width, trim
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
 
@@ -55,6 +59,8 @@ class _Written(NamedTuple):
     message: bytes
     max_rows: float
     """A batch with more rows probably has more than `_SMALL` bytes."""
+    row_bytes: int
+    """A batch whose buffers have exactly this many bytes for each row is no slice. It is -1 if rows vary."""
 
 
 # The schemas that were written last. Threads replace the whole tuple.
@@ -69,6 +75,9 @@ def write(value: Any) -> Any:
     for known in _recent if is_new_batch else ():
         if known.schema.equals(schema, True):
             if value.num_rows <= known.max_rows:
+                if value.get_total_buffer_size() != value.num_rows * known.row_bytes:
+                    # At this size, a copy is the quickest way to `trim`.
+                    value = pyarrow.concat_batches([value])
                 return _native.copy_of([known.message, value.serialize(), _END])
             is_new_batch = False
             break
@@ -76,13 +85,35 @@ def write(value: Any) -> Any:
     pieces = _Pieces()
     # Without explicit options, variables of the environment could select an old format.
     writer = pyarrow.RecordBatchStreamWriter(pieces, schema, options=pyarrow.ipc.IpcWriteOptions())
-    writer.write(value)
+    writer.write(trim(value))
     writer.close()
     stream = _native.copy_of(pieces.written)
 
     if is_new_batch and len(stream) <= _SMALL and value.num_rows and (message := _lone_schema(stream)):
-        _recent = (_Written(schema, message, _SMALL * value.num_rows / len(stream)), *_recent[: _SCHEMAS - 1])
+        types = schema.types
+        if not any(map(refers, types)):
+            row_bytes = sum(it.byte_width for it in types) if all(map(has_width, types)) else -1
+            known = _Written(schema, message, _SMALL * value.num_rows / len(stream), row_bytes)
+            _recent = (known, *_recent[: _SCHEMAS - 1])
     return stream
+
+
+def with_schema(items: Any) -> Any:
+    """Gives a `RecordBatchReader` without batches an empty one, which carries its schema. Other items stay."""
+    is_reader = isinstance(items, getattr(sys.modules.get("pyarrow"), "RecordBatchReader", ()))
+    return _at_least_one(items) if is_reader else items
+
+
+def _at_least_one(reader: Any) -> Iterator[Any]:
+    is_empty = True
+    for batch in reader:
+        is_empty = False
+        yield batch
+    if is_empty:
+        pyarrow = sys.modules["pyarrow"]
+        yield pyarrow.RecordBatch.from_arrays(
+            [pyarrow.nulls(0, it) for it in reader.schema.types], schema=reader.schema
+        )
 
 
 def _lone_schema(stream: Any) -> bytes | None:
@@ -95,9 +126,11 @@ def _lone_schema(stream: Any) -> bytes | None:
 
 
 @functools.lru_cache(maxsize=_SCHEMAS)
-def _parse_schema(message: bytes) -> Any:
+def _parse_schema(message: bytes) -> tuple[Any, bool]:
+    """The schema, and whether pyarrow's own validation takes linear time for it."""
     pyarrow = sys.modules["pyarrow"]
-    return pyarrow.ipc.read_schema(pyarrow.py_buffer(message))
+    schema = pyarrow.ipc.read_schema(pyarrow.py_buffer(message))
+    return schema, not any(map(refers, schema.types))
 
 
 def to_array(value: Any) -> Array:
@@ -118,13 +151,18 @@ def read(kind: Any, stream: Any) -> Any:
         if buffer.address % _ALIGNMENT:
             buffer = pyarrow.py_buffer(_native.copy_of([stream]))
 
+        parsed, is_flat = (None, False) if schema is None else _parse_schema(schema)
         if kind is pyarrow.Table:
             value = pyarrow.RecordBatchStreamReader(buffer).read_all()
         elif schema is None:
             value = _only_batch(list(pyarrow.RecordBatchStreamReader(buffer)))
         else:
-            value = pyarrow.ipc.read_record_batch(buffer.slice(len(schema)), _parse_schema(schema))
-        value.validate(full=True)
+            value = pyarrow.ipc.read_record_batch(buffer.slice(len(schema)), parsed)
+
+        if is_flat:
+            value.validate(full=True)
+        else:
+            validate(value, buffer.size)
     except (pyarrow.ArrowException, OSError, ValueError) as error:
         raise Malformed(f"the data of Arrow is refused: {error!s:.500}") from None
     return value
