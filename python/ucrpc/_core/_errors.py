@@ -17,11 +17,6 @@ BAD_REQUEST = 1003
 BAD_RESPONSE = 2002
 INTERNAL = 2001
 
-# What a server of release 0.1 answers to a message with packed values.
-_OLD_SERVER = "the message is not valid JSON: 'utf-8' codec can't decode byte 0xff in position 0:"
-# In a call in pieces, such a server takes a newline among the packed values for the start of the description.
-_OLD_SERVER_CHUNKED = "the description of the arrays is no JSON list"
-
 
 class RpcError(Exception):
     """A call has failed. There is a subclass for each of gRPC's 16 kinds of error.
@@ -197,10 +192,6 @@ def from_status(kind: int, code: int, message: str, metadata: _metadata.Entries,
     if kind == DeadlineExceeded._kind:
         # The Rust library names its own setting, which a Python program does not have.
         message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
-    if code == BAD_REQUEST and message.startswith(_OLD_SERVER):
-        message = "the server cannot read this call's packed values: upgrade it to ucrpc 0.2"
-    elif code == BAD_REQUEST and message == _OLD_SERVER_CHUNKED:
-        message += ": if the server has ucrpc 0.1, which cannot read packed values, upgrade it to ucrpc 0.2"
     error = _BY_KIND[kind](message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
     return error
