@@ -88,6 +88,7 @@ fn main() -> ExitCode {
         stored::the_directory_with_checksums_opens_whole("ca6cbf57", "127.38.0.3"),
         stored::the_directory_with_checksums_opens_whole("b3e077ae", "127.38.0.4"),
         stored::the_directory_with_checksums_opens_whole("580110ea", "127.38.0.5"),
+        stored::the_directory_with_checksums_opens_whole("753a9b3f", "127.38.0.6"),
         files::salvage_gets_the_data_out_of_the_last_node,
         files::a_restart_repeats_no_verify,
         files::an_idle_volume_gives_up_its_log_once_all_have_it,

@@ -81,14 +81,14 @@ pub async fn first_checksums_need_another_replicas_word() {
 }
 
 /// Three nodes that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in place. Those of
-/// 768573b6 have CRCs, and later ones hashes. From b3e077ae on, the last node has stopped in order. In 580110ea, it has replaced another.
+/// 768573b6 have CRCs, and later ones hashes. From b3e077ae on, the last node has stopped in order. From 580110ea on, it has replaced another.
 pub async fn the_directory_with_checksums_opens_whole(release: &str, host: &str) {
-    let members = if release == "580110ea" { [0, 1, 3] } else { [0, 1, 2] };
+    let members = if ["580110ea", "753a9b3f"].contains(&release) { [0, 1, 3] } else { [0, 1, 2] };
     let mut stored = Stored::unpack(release, host, members).await;
     let bed = &mut stored.bed;
     bed.run("salvage node0 v salvaged --accept mixed").await;
     assert_eq!(bed.sh("cksum <salvaged").await, stored.cksum);
-    if ["b3e077ae", "580110ea"].contains(&release) {
+    if ["b3e077ae", "580110ea", "753a9b3f"].contains(&release) {
         bed.run(&format!("salvage node{} v clean", members[2])).await;
     }
 
