@@ -238,8 +238,21 @@ pub async fn scattered_blocks_cost_few_reads(blocks: u64) {
 
     let bytes_read = || bed.members.iter().map(|node| bed.bytes_read(*node)).sum::<u64>();
     let before = bytes_read();
-    bed.run("verify v").await;
-    bed.run("snapshot v saved").await;
+    let commands = async {
+        bed.run("verify v").await;
+        bed.run("snapshot v saved").await;
+    };
+    // A volume that has been idle for 10 s shrinks its logs, which reads them once more.
+    let keep_busy = async {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+            disk.write(place(0), filled(1, 4096)).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = commands => {}
+        () = keep_busy => {}
+    }
     let bytes = bytes_read() - before;
     println!("the nodes have read {bytes} bytes for {blocks} blocks");
     assert!(bytes <= blocks * (50 << 10));
