@@ -78,7 +78,7 @@ impl Machine {
         let index = entry.log_id.index;
         self.meta.last_log_id = Some(entry.log_id);
         let (is_fenced, effect) = match entry.payload {
-            Payload::Normal(Command { change, data }) => match change.kind {
+            Payload::Normal(Command { change, data, .. }) => match change.kind {
                 Some(Kind::Open(open)) => {
                     if open.from == self.ownership.epoch {
                         self.ownership = Ownership { epoch: open.epoch, is_open: true, owner: open.owner };

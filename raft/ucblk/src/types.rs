@@ -32,6 +32,19 @@ pub(crate) struct Peer {
 pub(crate) struct Command {
     pub(crate) change: Change,
     pub(crate) data: Blob,
+    /// `data` is empty here, and has to be read from the log. Only a command on its way to the state machine may lack it.
+    #[serde(skip_deserializing, skip_serializing_if = "std::ops::Not::not", serialize_with = "refuse_to_send")]
+    pub(crate) is_left_out: bool,
+}
+
+impl Command {
+    pub(crate) fn new(change: Change, data: Blob) -> Self {
+        Self { change, data, is_left_out: false }
+    }
+}
+
+fn refuse_to_send<S: serde::Serializer>(_: &bool, _: S) -> Result<S::Ok, S::Error> {
+    Err(serde::ser::Error::custom("an entry without its data cannot be replicated"))
 }
 
 impl fmt::Display for Command {

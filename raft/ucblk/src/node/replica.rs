@@ -97,6 +97,7 @@ impl Replica {
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
             volume.prepare_replay(log.last());
+            volume.replay_from(log.clone());
             log.check_reaches(checkpoint).map_err(at(folder.path()))?;
             blocking(move || whole.remove_other_images()).await?;
 

@@ -152,7 +152,7 @@ impl volume_server::Volume for Service {
     }
 
     async fn propose(&self, cx: &mut CallContext, proposal: Proposal) -> Result<Outcome, Status> {
-        let command = Command { change: proposal.change.unwrap_or_default(), data: cx.take_attachment().into() };
+        let command = Command::new(proposal.change.unwrap_or_default(), cx.take_attachment().into());
         self.replicas.get(proposal.volume)?.propose(command).await
     }
 

@@ -78,7 +78,7 @@ impl Encode for Stored<Payload> {
             Payload::Membership(members) => {
                 write(out, proto::Entry { change: None, members: Some(members.into()) }, &[])
             }
-            Payload::Normal(Command { change, data }) => {
+            Payload::Normal(Command { change, data, .. }) => {
                 write(out, proto::Entry { change: Some(change.clone()), members: None }, data)
             }
         }
@@ -92,7 +92,7 @@ impl Decode for Stored<Payload> {
             (None, None) => Ok(Self(Payload::Blank)),
             (None, Some(members)) => Ok(Self(Payload::Membership(members.into()))),
             (Some(change), None) if change.kind.is_some() => {
-                Ok(Self(Payload::Normal(Command { change, data: data.into() })))
+                Ok(Self(Payload::Normal(Command::new(change, data.into()))))
             }
             _ => Err(damaged("an entry is of an unknown kind")),
         }

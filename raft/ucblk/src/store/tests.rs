@@ -2,6 +2,7 @@
 
 mod damage;
 mod patches;
+mod replay;
 mod tears;
 
 use std::io;
@@ -27,6 +28,7 @@ use super::image::{Image, Rest};
 use super::log::Log;
 use super::record::Stored;
 use super::repair::{self, Copy, Outcome};
+use super::replay::Replay;
 use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
 use super::sums::{self, Coverage};
@@ -59,7 +61,7 @@ fn id(term: u64, index: u64) -> LogId {
 }
 
 fn entry(log_id: LogId, kind: Kind, data: Vec<u8>) -> Entry {
-    Entry { log_id, payload: Payload::Normal(Command { change: Change { kind: Some(kind) }, data: data.into() }) }
+    Entry { log_id, payload: Payload::Normal(Command::new(Change { kind: Some(kind) }, data.into())) }
 }
 
 fn write(log_id: LogId, offset: u64, data: Vec<u8>) -> Entry {
@@ -158,7 +160,11 @@ async fn the_log_agrees_with_a_list_across_restarts() {
             (purged, model.last().map(|(id, ..)| *id).or(purged))
         );
         if step % 20 == 19 {
-            let all: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
+            let mut all: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
+            let mut replay = Replay::new(Some(log.clone()));
+            for entry in &mut all {
+                *entry = replay.complete(entry.clone()).await.unwrap();
+            }
             assert_eq!((all.len(), log.try_get_log_entries(..).await.unwrap().len()), (model.len(), model.len()));
             for (entry, (id, byte, len)) in all.iter().zip(&model) {
                 let Payload::Normal(command) = &entry.payload else { panic!("{entry}") };

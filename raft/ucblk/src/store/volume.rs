@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
@@ -22,8 +22,9 @@ use super::file::{at, blocking, list};
 use super::folder::Folder;
 use super::frozen::Frozen;
 use super::image::{Image, PIECE, Rest};
-use super::log::BATCH_BYTES;
+use super::log::{BATCH_BYTES, Log};
 use super::repair::{self, Copy, Outcome};
+use super::replay::Replay;
 use super::snapshot::{Home, Snapshot, Transfers};
 use super::state;
 use super::sums::{Coverage, Sum};
@@ -63,6 +64,8 @@ struct Shared {
     is_applied: tokio::sync::Mutex<bool>,
     /// See `State::stopped_at`, as it was at the opening.
     stopped_at: Option<LogId>,
+    /// Has the data that entries lack when they are applied.
+    log: OnceLock<Log>,
     /// What clients are reading as snapshots.
     frozen: Mutex<Vec<Weak<Frozen>>>,
     /// Each transfer that may still change the image has a clone.
@@ -186,6 +189,7 @@ impl Volume {
             may_apply: true.into(),
             is_applied: true.into(),
             stopped_at: stopped_at.map(Into::into),
+            log: OnceLock::new(),
             frozen: Mutex::default(),
             readers: Semaphore::new(READERS),
             accesses: Pending::default(),
@@ -207,6 +211,11 @@ impl Volume {
     /// Call it before the first entry is applied, with the last one of the log.
     pub(crate) fn prepare_replay(&self, last: Option<LogId>) {
         self.live().replays_to = state::uncertain_to(self.0.stopped_at, last);
+    }
+
+    /// Names the log whose entries this volume applies. Call it before raft starts.
+    pub(crate) fn replay_from(&self, log: Log) {
+        self.0.log.get_or_init(|| log);
     }
 
     /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again,
@@ -420,13 +429,14 @@ impl RaftStateMachine<Types> for Volume {
         let mut is_applied = self.0.is_applied.lock().await;
         *is_applied = false;
 
-        let mut has_more = true;
+        let (mut has_more, mut replay) = (true, Replay::new(self.0.log.get().cloned()));
         while has_more {
             let (mut effects, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
             while has_more && bytes < BATCH_BYTES {
                 let next = entries.try_next().await?;
                 has_more = next.is_some();
                 if let Some((entry, responder)) = next {
+                    let entry = replay.complete(entry).await?;
                     bytes += weight(&entry);
                     let id = entry.log_id;
                     let (outcome, effect) = self.live().machine.apply(entry);
