@@ -19,7 +19,7 @@ pub struct BuildInfo {
     pub assertions: Option<bool>,
     /// Whether several threads can use the library (`UCS_THREAD_MODE_MULTI`). `None` if it does not say.
     pub multi_threaded: Option<bool>,
-    /// Transport plug-ins next to the library (`libuct_*.so.0` in its folder `ucx`), without prefix and suffix, sorted.
+    /// Transport plug-ins next to the library (`libuct_*.so*` in its folder `ucx`), without prefix and suffix, sorted.
     /// Transports that are built into libuct itself (self, tcp, posix, sysv) are not included.
     pub plugins: Vec<String>,
 }
@@ -50,12 +50,10 @@ impl Ucx {
             .into_iter()
             .flatten()
             .flatten()
-            .filter_map(|entry| {
-                let name = entry.file_name().into_string().ok()?;
-                Some(name.strip_prefix("libuct_")?.strip_suffix(".so.0")?.to_owned())
-            })
+            .filter_map(|entry| Some(crate::libraries::stem(&entry.path())?.strip_prefix("libuct_")?.to_owned()))
             .collect();
         plugins.sort();
+        plugins.dedup();
         BuildInfo { assertions, multi_threaded, plugins }
     }
 }

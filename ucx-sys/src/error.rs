@@ -46,12 +46,17 @@ pub enum LoadError {
         /// The missing functions. Never empty.
         names: Vec<&'static str>,
     },
-    /// `UCRPC_UCX_LIBRARY` names a library, but the process already has another UCX, for instance from an MPI library.
-    #[error("UCRPC_UCX_LIBRARY selects {}, but the process already has {}", wanted.display(), present.display())]
+    /// The process has another UCX, for instance from NIXL or an MPI library. Either `UCRPC_UCX_LIBRARY` names a different one, or
+    /// another thread has loaded it at the same moment.
+    #[error(
+        "the process already has {}, so it cannot use {}: unset UCRPC_UCX_LIBRARY, or set it to the folder of the former",
+        present.display(),
+        wanted.display()
+    )]
     Conflict {
         /// The libucs that the process already has.
         present: PathBuf,
-        /// The libucp that `UCRPC_UCX_LIBRARY` names.
+        /// The libucp that would have been the second.
         wanted: PathBuf,
     },
 }

@@ -5,12 +5,12 @@ use crate::environment;
 use crate::error::Attempt;
 use crate::error::LoadError;
 use crate::functions::Functions;
+use crate::libraries::{self, file_of};
 use crate::settings::{self, Devices, Effect, MEMORY_EVENTS, Read, Setting};
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::mem::ManuallyDrop;
 use libloading::os::unix::Library;
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -24,6 +24,9 @@ const SIBLINGS: [&str; 3] = ["libucm.so.0", "libucs.so.0", "libuct.so.0"];
 const MINIMUM: (u32, u32) = (1, 13);
 /// The signals for which UCX installs handlers when it is loaded, unless told otherwise.
 const SIGNALS: [c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGHUP];
+
+/// The folder that [`fall_back_to`] has named.
+static FALLBACK: OnceLock<PathBuf> = OnceLock::new();
 
 /// The loaded UCX library. All C functions are methods, under their C names.
 ///
@@ -56,9 +59,9 @@ impl std::fmt::Debug for Ucx {
 
 /// Loads UCX. Later calls return the result of the first one.
 ///
-/// The library is the `libucp.so.0` that the dynamic linker finds, or the one that `UCRPC_UCX_LIBRARY` selects. That
-/// variable may contain the path of a libucp (with libuct, libucs and libucm in the same folder), the path of that
-/// folder, or `none`.
+/// The library is the one that the process has already, under any name, or else the `libucp.so.0` that the dynamic linker finds.
+/// `UCRPC_UCX_LIBRARY` selects another. That variable may contain the path of a libucp (with libuct, libucs and libucm in the same
+/// folder), the path of that folder, or `none`.
 ///
 /// The defaults that `ucp_config_modify` can set stay out of the environment. Apply [`Ucx::defaults_to_modify`] to each context.
 ///
@@ -76,6 +79,12 @@ pub fn load() -> Result<&'static Ucx, &'static LoadError> {
     UCX.get_or_init(load_once).as_ref()
 }
 
+/// Names the folder of a UCX that [`load`] takes if the system has none, or none with verbs although there is an RDMA device. A UCX that
+/// is in the process already, or that the user has selected, comes first. Only the first call counts, and only before [`load`].
+pub fn fall_back_to(folder: PathBuf) {
+    FALLBACK.get_or_init(|| folder);
+}
+
 fn load_once() -> Result<Ucx, LoadError> {
     let choice = std::env::var_os(LIBRARY_VARIABLE).filter(|value| !value.is_empty());
     if choice.as_deref() == Some(OsStr::new("none")) {
@@ -85,7 +94,7 @@ fn load_once() -> Result<Ucx, LoadError> {
         let attempt = Attempt { library: SONAME.into(), reason: "UCX runs only on Linux".into() };
         return Err(LoadError::NotFound { tried: vec![attempt] });
     }
-    let present = libucs_in_process();
+    let present = libraries::libucs_in_process();
     let was_in_process = cfg!(feature = "link") || present.is_some();
     let devices = Devices::here();
     let defaults = settings::defaults(devices);
@@ -103,8 +112,14 @@ fn load_once() -> Result<Ucx, LoadError> {
     let transient: &[&str] = if early.iter().any(|(name, _)| *name == MEMORY_EVENTS) { &[MEMORY_EVENTS] } else { &[] };
     let has_disabled_hooks = !transient.is_empty() && !was_in_process;
     let allows_hooks = |version| has_disabled_hooks && settings::others_need_hooks(devices, version);
-    let Opened { functions, version, path, printer } =
-        open_and_resolve(choice.as_deref(), present.as_deref(), allows_hooks).inspect_err(|_| take_back())?;
+    let mut opened = open_and_resolve(choice.as_deref(), present.as_deref(), allows_hooks);
+    if let Some(folder) = FALLBACK.get().filter(|_| choice.is_none() && !was_in_process)
+        && (opened.is_err() || (devices.rdma && libraries::libucs_with_verbs().is_none()))
+    {
+        // The system's library stays mapped, but nothing uses it, and it has no module that could clash.
+        opened = open_and_resolve(Some(folder.as_os_str()), None, allows_hooks).or(opened);
+    }
+    let Opened { functions, version, path, printer } = opened.inspect_err(|_| take_back())?;
     let (modifiable, variables): (Vec<_>, Vec<_>) =
         later.into_iter().partition(|(name, _)| settings::is_modifiable(name, version));
     environment::change(&variables, transient);
@@ -149,7 +164,12 @@ fn open_and_resolve(
         let library = choice.map_or_else(|| SONAME.into(), PathBuf::from);
         return Err(LoadError::MissingSymbol { library, names: vec!["ucp_get_version"] });
     };
-    let path = library_of(get_version).unwrap_or_default();
+    let path = file_of(get_version).unwrap_or_default();
+    let is_ours = |libucs: &Path| libraries::libucs_of(&path).is_none_or(|ours| ours == libucs);
+    let conflict = |present: &Path| Err(LoadError::Conflict { present: present.to_owned(), wanted: path.clone() });
+    if let Some(other) = present.filter(|present| !is_ours(present)) {
+        return conflict(other);
+    }
     // SAFETY: the function has had this type since UCX 1.0.
     let version = read_version(unsafe { core::mem::transmute::<*mut c_void, GetVersion>(get_version) });
     if let Some(options) = lookup("ucm_global_opts").filter(|_| allows_hooks(version)) {
@@ -165,25 +185,51 @@ fn open_and_resolve(
         // SAFETY: the function has this type in these versions.
         (unsafe { core::mem::transmute::<*mut c_void, PrintAll>(print) }, list as usize)
     });
-    match Functions::resolve(&lookup) {
-        Ok(functions) => Ok(Opened { functions, version, path, printer }),
-        Err(names) => Err(LoadError::MissingSymbol { library: path, names }),
+    let functions =
+        Functions::resolve(&lookup).map_err(|names| LoadError::MissingSymbol { library: path.clone(), names })?;
+
+    if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libucp-")) {
+        leave_out_efa(&lookup);
+    }
+    // Another thread may be loading a second UCX. Ours is safe from that once it has its module for verbs.
+    load_modules(&lookup);
+    match libraries::libucs_with_verbs() {
+        Some(other) if !is_ours(&other) => conflict(&other),
+        _ => Ok(Opened { functions, version, path, printer }),
     }
 }
 
-/// The file of a libucs whose constructors have already run: it was linked, preloaded, or loaded by another library.
-fn libucs_in_process() -> Option<PathBuf> {
-    // SAFETY: a constant C string; with RTLD_NOLOAD nothing is loaded and no code runs.
-    let handle = unsafe { libc::dlopen(c"libucs.so.0".as_ptr(), libc::RTLD_LAZY | libc::RTLD_NOLOAD) };
-    if handle.is_null() {
-        return None;
+/// Finds a symbol in libucp or in the libraries that it needs.
+type Lookup<'a> = &'a dyn Fn(&'static str) -> Option<*mut c_void>;
+
+/// Keeps a wheel's UCX from loading its module for Amazon's EFA, unless there is such a device. That module mixes the wheel's libibverbs with
+/// the system's, and the process then crashes at its exit. NIXL does the same before it starts UCX.
+fn leave_out_efa(lookup: Lookup<'_>) {
+    if std::env::var_os("UCX_MODULES").is_none()
+        && !settings::has_efa()
+        && let Some(set) = lookup("ucs_global_opts_set_value")
+    {
+        type Set = unsafe extern "C" fn(*const c_char, *const c_char) -> ucs_status_t;
+        // SAFETY: the signature is that of `ucs/config/global_opts.h`, and UCX copies the constant C strings.
+        unsafe { core::mem::transmute::<*mut c_void, Set>(set)(c"MODULES".as_ptr(), c"^efa".as_ptr()) };
     }
-    // SAFETY: the handle is from `dlopen`, the name is a constant C string; only the address is used.
-    let symbol = unsafe { libc::dlsym(handle, c"ucs_status_string".as_ptr()) };
-    let path = library_of(symbol).unwrap_or_default();
-    // SAFETY: gives back the reference that `dlopen` took.
-    unsafe { libc::dlclose(handle) };
-    Some(path)
+}
+
+/// Has UCX load the modules of its transports, and with them its own choice of libibverbs. It would otherwise do that for its first context.
+fn load_modules(lookup: Lookup<'_>) {
+    type Query = unsafe extern "C" fn(*mut *mut c_void, *mut c_uint) -> ucs_status_t;
+    type Release = unsafe extern "C" fn(*mut c_void);
+    let Some((query, release)) = lookup("uct_query_components").zip(lookup("uct_release_component_list")) else {
+        return;
+    };
+    let (mut components, mut count) = (core::ptr::null_mut(), 0);
+
+    // SAFETY: the signatures are those of `uct/api/uct.h`, and the list is released once.
+    unsafe {
+        if core::mem::transmute::<*mut c_void, Query>(query)(&mut components, &mut count) == ucs_status_t::UCS_OK {
+            core::mem::transmute::<*mut c_void, Release>(release)(components);
+        }
+    }
 }
 
 #[cfg(feature = "link")]
@@ -194,8 +240,8 @@ fn open(_choice: Option<&OsStr>, _present: Option<&Path>) -> Result<Library, Loa
 #[cfg(not(feature = "link"))]
 fn open(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Library, LoadError> {
     let path = match choice {
-        None => PathBuf::from(SONAME),
-        Some(path) if Path::new(path).is_dir() => Path::new(path).join(SONAME),
+        None => present.map(libraries::libucp_of).filter(|path| path.exists()).unwrap_or_else(|| SONAME.into()),
+        Some(path) if Path::new(path).is_dir() => libraries::libucp_in(Path::new(path)),
         Some(path) => PathBuf::from(path),
     };
     let attempt = |library: &Path| {
@@ -241,21 +287,6 @@ fn read_version(get_version: GetVersion) -> (u32, u32, u32) {
     // SAFETY: three valid places to write to.
     unsafe { get_version(&mut major, &mut minor, &mut release) };
     (major, minor, release)
-}
-
-/// The file that contains the code at `address`.
-fn library_of(address: *mut c_void) -> Option<PathBuf> {
-    let mut info = core::mem::MaybeUninit::<libc::Dl_info>::zeroed();
-    // SAFETY: any address may be asked about, and the place can be written to.
-    let found = unsafe { libc::dladdr(address, info.as_mut_ptr()) };
-    // SAFETY: all zero is a valid Dl_info, and dladdr wrote nothing else than valid ones.
-    let info = unsafe { info.assume_init() };
-    if found == 0 || info.dli_fname.is_null() {
-        return None;
-    }
-    // SAFETY: dladdr gives a C string that lives as long as the library is loaded.
-    let name = unsafe { CStr::from_ptr(info.dli_fname) };
-    Some(PathBuf::from(OsStr::from_bytes(name.to_bytes())))
 }
 
 impl Ucx {
@@ -356,8 +387,7 @@ impl Ucx {
             let variable = if signal == libc::SIGHUP { "UCX_DEBUG_SIGNO" } else { "UCX_HANDLE_ERRORS" };
             // UCX complains about signals that it has not taken, or that someone else has taken since. Leave those
             // alone.
-            if at_run_time(variable) && handler_of(signal).and_then(library_of) == library_of(give_back as *mut c_void)
-            {
+            if at_run_time(variable) && handler_of(signal).and_then(file_of) == file_of(give_back as *mut c_void) {
                 // SAFETY: takes a signal number; UCX holds this signal, so it restores the handler before its own.
                 unsafe { give_back(signal) };
             }

@@ -123,6 +123,12 @@ impl Devices {
     }
 }
 
+/// Returns true if this machine has one of Amazon's EFA devices.
+pub(crate) fn has_efa() -> bool {
+    let mut devices = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();
+    devices.any(|device| std::fs::read_link(device.path().join("device/driver")).is_ok_and(|to| to.ends_with("efa")))
+}
+
 const fn default(name: &'static str, value: &'static str, read: Read, why: &'static str) -> Default {
     Default { name, value, aliases: &[], read, why }
 }

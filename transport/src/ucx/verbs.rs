@@ -2,11 +2,10 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::{CStr, CString, c_char, c_int, c_uint, c_void},
+    ffi::{CStr, c_char, c_int, c_void},
     io, mem,
-    os::unix::ffi::OsStrExt,
     path::Path,
-    ptr::{self, NonNull},
+    ptr::NonNull,
 };
 
 use super::gids::line;
@@ -104,7 +103,8 @@ unsafe fn function<F>(library: Object, name: &CStr) -> Option<F> {
 
 impl Verbs {
     pub(super) fn find() -> Option<Self> {
-        let library = loaded(c"libibverbs.so.1")?;
+        // A search in UCX's module includes its libibverbs, which a wheel has renamed.
+        let library = loaded(c"libuct_ib.so.0").or_else(|| loaded(c"libibverbs.so.1"))?;
         // SAFETY: the signatures are those of `infiniband/verbs.h`.
         unsafe {
             Some(Self {
@@ -158,27 +158,9 @@ impl Verbs {
     }
 }
 
-/// Has UCX load its modules, and with them its own choice of libibverbs. It would otherwise do that for its first context.
-fn load_modules() -> Option<()> {
-    let ucx = ucx_sys::load().ok()?;
-    let library = loaded(&CString::new(ucx.path().as_os_str().as_bytes()).ok()?)?;
-    let mut components = ptr::null_mut();
-    let mut count = 0;
-
-    // SAFETY: the library stays open, and the search includes its libuct. The signatures are those of `uct/api/uct.h`.
-    unsafe {
-        let find = |name: &CStr| libc::dlsym(library.as_ptr(), name.as_ptr());
-        let query: Option<unsafe extern "C" fn(*mut *mut c_void, *mut c_uint) -> i8> =
-            mem::transmute(find(c"uct_query_components"));
-        let release: Option<unsafe extern "C" fn(*mut c_void)> = mem::transmute(find(c"uct_release_component_list"));
-        let (query, release) = query.zip(release)?;
-        (query(&mut components, &mut count) == 0).then(|| release(components))
-    }
-}
-
 /// The devices for which libibverbs has a provider, in the order in which UCX opens them. This loads UCX. `None` if that has no libibverbs.
 pub(super) fn devices() -> Option<Vec<String>> {
-    load_modules()?;
+    ucx_sys::load().ok()?;
     Verbs::find()?.names()
 }
 
@@ -188,7 +170,7 @@ pub(super) fn no_provider(device: &str) -> String {
 
 /// Says what libibverbs lacks for a device such as `mlx5_0`, which the process can open and UCX has not found.
 pub fn verbs_obstacle(device: &str) -> Option<String> {
-    load_modules()?;
+    ucx_sys::load().ok()?;
     let Some(verbs) = Verbs::find() else {
         return Some(
             "ucx has not loaded libibverbs: install libibverbs1 and ibverbs-providers, and check UCX_MODULES".into(),
