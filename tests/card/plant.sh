@@ -6,7 +6,8 @@ set -eu
 # With CARD_MODEL=connectx, a card belongs to a PCI function with the ids and the driver of a ConnectX-7.
 plant_connectx() { # FOLDER NUMBER
     pci=devices/pci0000:00/0000:$(($2 + 17)):00.0
-    mkdir -p "$1/sys/$pci/infiniband/sim$2" "$1/sys/class/infiniband" "$1/sys/bus/pci/drivers/mlx5_core"
+    mkdir -p "$1/sys/$pci/infiniband/sim$2" "$1/sys/class/infiniband" "$1/sys/bus/pci/drivers/mlx5_core" "$1/sys/bus/pci/devices"
+    ln -s "../../../$pci" "$1/sys/bus/pci/devices"
     ln -s "../../$pci/infiniband/sim$2" "$1/sys/class/infiniband"
     ln -s "../../../${pci##*/}" "$1/sys/$pci/infiniband/sim$2/device"
     ln -s ../../../bus/pci/drivers/mlx5_core "$1/sys/$pci/driver"

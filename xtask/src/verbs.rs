@@ -12,9 +12,10 @@ fn copy() -> PathBuf {
     root().join("target/verbs/copy")
 }
 
-/// Returns true if the UCX in this folder has its module for verbs. The wheels lack it.
+/// Returns true if the UCX in this folder has its module for verbs. UCX's own wheels lack it.
 fn has_verbs(folder: &Path) -> bool {
-    folder.join("ucx/libuct_ib.so.0").exists()
+    // NIXL's wheel has only the longer name.
+    ["ucx/libuct_ib.so.0", "ucx/libuct_ib.so.0.0.0"].iter().any(|module| folder.join(module).exists())
 }
 
 pub(crate) fn has_copy() -> bool {

@@ -19,9 +19,23 @@ static bool begins_with(const char *text, const char *prefix) {
     return strncmp(text, prefix, strlen(prefix)) == 0;
 }
 
+// UCX 1.23 reads a card's ids below its PCI address. Only the planted functions are redirected, so that the real ones stay visible.
+static bool is_planted_function(const char *path) {
+    static const char FOLDER[] = "/sys/bus/pci/devices/";
+    const char *host = begins_with(path, FOLDER) ? getenv("CARD_HOST") : NULL;
+    if (!host) return false;
+
+    char function[LONGEST_PATH];
+    int length = strlen(FOLDER) + strcspn(path + strlen(FOLDER), "/");
+    snprintf(function, sizeof function, "%s%.*s", host, length, path);
+    return path[strlen(FOLDER)] && REAL(access)(function, F_OK) == 0;
+}
+
 static const char *planted(const char *path, char buffer[LONGEST_PATH]) {
     // Rust's library calls statx with a null path to see whether it exists.
-    if (!path || !(begins_with(path, "/sys/class/infiniband") || begins_with(path, "/dev/infiniband"))) return path;
+    if (!path) return path;
+    if (!(begins_with(path, "/sys/class/infiniband") || begins_with(path, "/dev/infiniband") || is_planted_function(path)))
+        return path;
 
     const char *host = getenv("CARD_HOST");
     if (!host) return path;

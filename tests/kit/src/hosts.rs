@@ -378,6 +378,10 @@ pub fn plant_connectx(root: &Path, host: u8, ports: &[Port]) {
 
         // UCX finds a card's PCI function two levels above the real folder of the device.
         let function = fs::canonicalize(device.join("device")).expect("a pci function");
+        // UCX 1.23 reads its ids there.
+        let by_address = root.join("sys/bus/pci/devices");
+        fs::create_dir_all(&by_address).expect("a folder");
+        symlink(&function, by_address.join(function.file_name().expect("an address"))).expect("a link");
         let real = function.join("infiniband").join(device.file_name().expect("a name"));
         fs::create_dir(function.join("infiniband")).expect("a folder");
         fs::rename(&device, &real).expect("a device");
