@@ -44,6 +44,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials.push(needs::netns("hosts/ucx-on-the-other-nic", other_nic));
     trials.push(needs::netns("hosts/ucx-listens-only-on-the-interface-of-its-address", one_interface));
     trials.push(needs::netns("hosts/ucx-bypasses-no-proxy", proxy));
+    trials.push(needs::netns("hosts/ucx-bypasses-no-sidecar-on-the-servers-own-address", sidecar));
     trials
 }
 
@@ -162,6 +163,41 @@ fn one_interface() -> Outcome {
         for (peer, expected) in [(&server, of_server), (&client, of_client)] {
             assert_eq!(Vec::from_iter(listening(peer)), expected);
         }
+        client.quit();
+        server.expect("ended");
+        server.quit();
+    }
+    Ok(())
+}
+
+/// As with Linkerd, the client dials another host, and the server's socket has its own address as its peer.
+fn sidecar() -> Outcome {
+    for (allows, lane) in [("", "tcp"), ("yes", "ucx (tcp/eth0")] {
+        let net = Net::new();
+        let env = [("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "eth0"), ("UCRPC_BYPASS_PROXY", allows)];
+        let (pod, ip) = (net.host(Host::A), Net::address(Host::A, false));
+        let mut server = Peer::start_in(Some(&pod), "server", &env);
+        let address = server.listen(&format!("auto://{ip}:0 mode=echo {PATIENT}"));
+        let listener = within(&pod, || std::net::TcpListener::bind((ip, 0))).expect("a port");
+        let outer = format!("auto://{}", listener.local_addr().expect("bound"));
+
+        std::thread::spawn(move || {
+            let (outer, _) = listener.accept().expect("the client");
+            let inner = within(&pod, || std::net::TcpStream::connect(address.trim_start_matches("auto://")));
+            let inner = inner.expect("the server");
+            let pass = |mut from: &std::net::TcpStream, mut to: &std::net::TcpStream| {
+                _ = std::io::copy(&mut from, &mut to);
+                _ = to.shutdown(std::net::Shutdown::Write);
+            };
+            std::thread::scope(|scope| {
+                scope.spawn(|| pass(&outer, &inner));
+                pass(&inner, &outer);
+            });
+        });
+
+        let mut client = Peer::start_in(Some(&net.host(Host::B)), "client", &env);
+        let opened = talk(&mut client, &outer, lane);
+        assert!(lane != "tcp" || opened.get("text").contains("UCRPC_BYPASS_PROXY"), "{opened:?}");
         client.quit();
         server.expect("ended");
         server.quit();

@@ -1,7 +1,7 @@
 //! Keeps `auto://` on its socket if that passes through a local proxy, such as a mesh's sidecar or `ssh -L`.
 //!
-//! One side then sees a loopback address, although the other runs in another network namespace. The client says where it runs, and the
-//! server decides for both.
+//! One side then sees a local address as its peer, although the other runs in another network namespace. That is a loopback address with
+//! Istio, and the socket's own with Linkerd. The client says where it runs, and the server decides for both.
 
 use super::Negotiation;
 use crate::{
@@ -15,13 +15,15 @@ use crate::{
 };
 
 const REASON: &str =
-    "rdma would bypass the proxy on a loopback address: to allow that, set UCRPC_BYPASS_PROXY=yes on both sides";
+    "rdma would bypass the proxy on a local address: to allow that, set UCRPC_BYPASS_PROXY=yes on both sides";
 
 impl Negotiation {
     fn origin(&self) -> Option<Origin> {
-        let is_loopback = self.socket.stream.addresses().0?.ip().to_canonical().is_loopback();
+        let (peer, own) = self.socket.stream.addresses();
+        let peer = peer?.ip().to_canonical();
+        let is_local = peer.is_loopback() || own.is_some_and(|own| own.ip().to_canonical() == peer);
         let may_bypass = || std::env::var_os("UCRPC_BYPASS_PROXY").is_some_and(|value| value == "yes");
-        Some(Origin { namespace: network_namespace()?, expects_neighbour: is_loopback && !may_bypass() })
+        Some(Origin { namespace: network_namespace()?, expects_neighbour: is_local && !may_bypass() })
     }
 
     /// Adds this side's origin to the `bytes` of a hello that offers UCX.
