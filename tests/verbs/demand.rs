@@ -5,19 +5,24 @@ use std::{fs, io::Read, net::TcpListener, sync::mpsc, time::Duration};
 use libtest_mimic::Trial;
 use testkit::{
     child::{self, Peer},
-    wait::Wait,
+    wait::{Wait, holds},
 };
-use ucrpc::{Channel, ChannelBuilder, Code, Status};
+use ucrpc::{
+    Channel, ChannelBuilder, Code, Dispatcher, DispatcherConfig, GrpcCode, Server, Status,
+    transport::__private::set_close_timeout,
+};
 
 use crate::{
+    counts::Counts,
     hosts,
-    store::{self, PATIENCE, echo_client::EchoClient, request},
+    store::{self, PATIENCE, Store, echo_client::EchoClient, echo_server::EchoServer, request},
 };
 
 const VARIABLE: &[(&str, &str)] = &[("UCRPC_REQUIRE", "rdma")];
 
-const CASES: [(&str, &[(&str, &str)]); 6] = [
+const CASES: [(&str, &[(&str, &str)]); 7] = [
     ("no_call_takes_tcp_before_or_after_a_failure", VARIABLE),
+    ("a_crowd_waits_for_its_cable_and_leaves_nothing", VARIABLE),
     ("each_reason_reaches_the_caller", VARIABLE),
     ("a_cluster_uses_only_the_servers_with_rdma", &[]),
     ("the_setting_wins_over_the_variable", VARIABLE),
@@ -30,10 +35,14 @@ pub fn trials() -> Vec<Trial> {
 }
 
 pub async fn run(case: &str) {
+    if case == "serve" {
+        return serve_on_one_dispatcher().await;
+    }
     // This also tells the harness that a case may send nothing over the card.
     let host = hosts::plant("node1", &[]);
     match case {
         "no_call_takes_tcp_before_or_after_a_failure" => failure(&host).await,
+        "a_crowd_waits_for_its_cable_and_leaves_nothing" => crowd().await,
         "each_reason_reaches_the_caller" => reasons().await,
         "a_cluster_uses_only_the_servers_with_rdma" => cluster().await,
         "the_setting_wins_over_the_variable" => setting().await,
@@ -87,6 +96,69 @@ async fn failure(host: &str) {
     wait.asking("rdma returns", async || never_tcp().await.is_ok()).await;
 }
 
+/// Both processes of [`crowd`] write to this file.
+fn log_path() -> String {
+    std::env::var("CARD_FABRIC").expect("the card") + "/log"
+}
+
+/// Starts the log, and the only dispatcher of this process. A second one would keep a worker with queue pairs of its own.
+fn logging_dispatcher() -> Dispatcher {
+    let file = fs::File::options().create(true).append(true).open(log_path()).expect("a file");
+    tracing_subscriber::fmt().with_ansi(false).with_writer(file).init();
+    crate::late::limit_locked_memory(Some(1024));
+    set_close_timeout(Duration::from_millis(500));
+    Dispatcher::spawn(DispatcherConfig::default()).expect("a dispatcher")
+}
+
+async fn serve_on_one_dispatcher() {
+    let server = Server::builder().on(&logging_dispatcher()).service(EchoServer::new(Store::default()));
+    let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
+    println!("listening on {}", server.address());
+    tokio::task::spawn_blocking(child::parent_line).await.expect("no panic");
+}
+
+/// The ports stay up, so only a handshake can tell whether the cable is back.
+async fn crowd() {
+    const CLIENTS: usize = 100;
+    /// Other clients avoid a path for 30 s after its first fault.
+    const WITHIN_THE_PAUSE: Wait = Wait::up_to(Duration::from_secs(20)).every(Duration::from_millis(20));
+
+    let mut server = Peer::start_with("demand", "serve", &[]);
+    let (address, on) = (server.read_address(), logging_dispatcher());
+    let crowd = || (0..CLIENTS).map(|_| open(Channel::builder(&address).on(&on))).collect::<Vec<_>>();
+    let cut = |is_cut| fs::write(format!("/proc/{}/card_unplugged", server.pid()), is_cut).expect("the card");
+    let pairs = || [std::process::id(), server.pid()].map(|process| Counts::of(process).get("queue_pairs"));
+    let call_all = async |clients: &[EchoClient]| {
+        futures_util::future::join_all(clients.iter().map(async |client| client.echo(request("")).await)).await
+    };
+    let all_work = async |clients: &[EchoClient]| call_all(clients).await.iter().all(Result::is_ok);
+
+    let lasting = crowd();
+    Wait::up_to(PATIENCE).asking("all clients have rdma", async || all_work(&lasting).await).await;
+    let sound = pairs();
+    drop(lasting);
+    Wait::up_to(PATIENCE).until("their connections have ended", || on.stats().ucx_endpoints == 0).await;
+
+    cut("1");
+    let waiting = crowd();
+    let attempts = || waiting.iter().map(|client| client.caller().stats().failed_connects).min();
+    for result in call_all(&waiting).await {
+        assert_eq!(result.expect_err("no cable").kind(), GrpcCode::Unavailable);
+    }
+    Wait::up_to(PATIENCE).until("each client has tried again", || attempts() >= Some(2)).await;
+
+    cut("0");
+    WITHIN_THE_PAUSE.asking("rdma returns", async || all_work(&waiting).await).await;
+    // Endpoints that were still closing have sent some connections to a second worker, which has a queue pair of its own.
+    let has_no_more = || holds(pairs().iter().zip(sound).all(|(now, before)| *now <= before + 2), || (pairs(), sound));
+    Wait::up_to(PATIENCE).until("the failed handshakes have left no queue pair", has_no_more).await;
+
+    let log = fs::read_to_string(log_path()).expect("the log");
+    // On a busy machine, each connection may note a pause of its peer.
+    assert!(log.lines().filter(|line| !line.contains("is paused or busy")).count() < CLIENTS / 4, "{log}");
+    assert!(log.contains("a client requires rdma") && !log.contains("tcp instead of ucx"), "{log}");
+}
+
 async fn reasons() {
     let down = hosts::plant("down", &[("sim0", "state", "1: DOWN"), ("sim1", "state", "1: DOWN")]);
     let apart = hosts::plant("apart", &[("sim0", "wire", "storage"), ("sim1", "state", "1: DOWN")]);
@@ -100,6 +172,7 @@ async fn reasons() {
         let (_server, address) = serve(&[variable]);
         let status = call(&open(Channel::builder(address.replace("tcp:", "auto:")))).await.expect_err("no rdma");
         assert!(status.code() == Code::ERDMA && status.message().contains(words) && status.did_not_run(), "{status}");
+        assert_eq!(status.kind(), GrpcCode::Unavailable);
     }
 
     let (_server, address) = serve(&[("SCHEME", "tcp")]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::__private::Mutex;
-use ucrpc_transport::__private::{for_outages, outage};
+use ucrpc_transport::__private::{for_outages, outage, requires_rdma};
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
 use super::attempts::Starts;
@@ -127,6 +127,8 @@ pub struct ChannelBuilder {
     wait_policy: Option<WaitPolicy>,
     connections: Option<ConnectionType>,
     budget: BudgetConfig,
+    /// The program has called [`Self::reconnect`].
+    has_backoff: bool,
     settings: Settings,
 }
 
@@ -142,6 +144,7 @@ impl ChannelBuilder {
             wait_policy: None,
             connections: None,
             budget: BudgetConfig::default(),
+            has_backoff: false,
             settings: Settings {
                 max_message: MAX_MESSAGE_SIZE,
                 max_streams: 1024,
@@ -373,9 +376,9 @@ impl ChannelBuilder {
     }
 
     /// How long to wait between attempts to connect while a server cannot be reached. Default: 20 ms doubling up to 3
-    /// s, half of it random.
+    /// s, or up to 1 s if the channel [requires RDMA](Self::require_rdma), half of it random.
     pub fn reconnect(mut self, backoff: Backoff) -> Self {
-        self.settings.backoff = backoff;
+        (self.settings.backoff, self.has_backoff) = (backoff, true);
         self
     }
 
@@ -458,6 +461,9 @@ impl ChannelBuilder {
             _ => (Subchannels::none(is_pooled), Some(EndpointSet::new(self.policy.balance))),
         };
         let (mut settings, now) = (self.settings, Instant::now());
+        if !self.has_backoff && requires_rdma(&settings.connection) {
+            settings.backoff.max = settings.backoff.max.min(Duration::from_secs(1));
+        }
         settings.limits = settings.limits.with_room_for(settings.max_message);
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
         settings.connection = for_outages(settings.connection, settings.outage_timeout.unwrap_or_default());

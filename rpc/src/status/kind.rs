@@ -18,7 +18,7 @@ const CODES: [(GrpcCode, &[Code]); 11] = [
     (GrpcCode::ResourceExhausted, &[Code::ELIMIT, Code::EOVERCROWDED, Code::EDQUOT, Code::EMSGSIZE, Code::ENOMEM]),
     (GrpcCode::Unimplemented, &[Code::ENOSERVICE, Code::ENOMETHOD]),
     (GrpcCode::Internal, &[Code::EINTERNAL]),
-    (GrpcCode::Unavailable, &[Code::EAGAIN, Code::ELOGOFF, Code::ECLOSE]),
+    (GrpcCode::Unavailable, &[Code::EAGAIN, Code::ELOGOFF, Code::ECLOSE, Code::ERDMA]),
     (GrpcCode::Unauthenticated, &[Code::ERPCAUTH]),
 ];
 

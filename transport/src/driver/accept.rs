@@ -356,7 +356,7 @@ impl Core {
             Transport::SharedMemory => counters.opened_shm.add(1),
             Transport::Mem => counters.opened_mem.add(1),
         }
-        counters.fallbacks.add(info.fallback_reason.is_some().into());
+        counters.fallbacks.add((info.fallback_reason.is_some() && !info.route.is_rdma_required).into());
         fallback::note(info);
     }
 

@@ -24,6 +24,11 @@ static KNOWN: PerProcess<Mutex<BTreeMap<IpAddr, bool>>> = PerProcess::new(Mutex:
 pub(crate) fn note(info: &ConnectionInfo) {
     let Some(peer) = info.peer else { return };
     match &info.fallback_reason {
+        Some(reason) if info.route.is_rdma_required => {
+            if should_log((peer.ip(), reason.to_string(), "required")) {
+                log!(warn, %peer, %reason, "a client requires rdma, and does not get it");
+            }
+        }
         Some(reason) if !should_log((peer.ip(), reason.to_string())) => {
             log!(debug, %peer, %reason, "tcp instead of ucx")
         }

@@ -101,6 +101,8 @@ pub struct Route {
     /// It runs over TCP because the client has asked for that, or because shared memory lacks a resource.
     pub is_interim: bool,
     pub shortfall: Option<Shortfall>,
+    /// On a server: the client requires RDMA, so it closes a connection over TCP at once.
+    pub is_rdma_required: bool,
     /// `None` without a handshake.
     pub server: Option<ProcessId>,
 }

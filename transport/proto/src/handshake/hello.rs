@@ -15,7 +15,7 @@ pub mod rails;
 
 pub use self::origin::Origin;
 pub(crate) use codec::with_mac;
-pub use codec::{decode, encode};
+pub use codec::{decode, encode, has_demand, with_demand};
 
 use super::key;
 use crate::config::Lanes;

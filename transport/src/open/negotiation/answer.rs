@@ -19,6 +19,7 @@ use crate::{
 impl Negotiation {
     pub(super) fn on_hello(&mut self, cx: &mut Cx<'_>, hello: &ClientHello, bytes: &[u8]) -> Result<Next> {
         self.recall_origin(cx, bytes);
+        cx.setup.route.is_rdma_required = crate::proto::hello::has_demand(bytes);
         cx.setup.peer_insists = hello.want == Want::Ucx;
         if self.invite_for(cx, hello).is_some() {
             self.check_supply(cx, hello.max_message);

@@ -35,6 +35,7 @@ impl Negotiation {
             *reason = negotiate::to_wire(shortage);
         }
         let bytes = self.with_origin(&hello, hello::encode(&Message::ClientHello(hello.clone())));
+        let bytes = if cx.setup.requires_rdma { hello::with_demand(bytes) } else { bytes };
         self.hello = self.with_opening_id(cx, bytes)?;
         self.socket.outbox.extend_from_slice(&self.hello);
         self.silent_at = cx.core.config.answer_timeout.map(|after| cx.io.after(after));

@@ -108,8 +108,8 @@ pub(in crate::open) struct Client {
     attempts: u8,
     /// When it has sent the last one.
     shown_at: Instant,
-    /// After this, a failed attempt is followed only by one that has worked before, because streams wait for the connection.
-    /// `None` if TCP is no way out.
+    /// After this, a failed attempt is followed only by one that has worked before, because streams wait for the connection. If TCP is no
+    /// way out, only a channel has such a time, so that its calls learn the reason before their timeout.
     last_start: Option<Instant>,
     /// When to turn to TCP in any state.
     last_call: Option<Instant>,
@@ -121,6 +121,14 @@ impl Client {
         // Two failed proofs could outlast the timeout of `Channel::connected`.
         let stretches = cx.core.config.paused_connect_timeout.is_some();
 
+        let (last_start, last_call) = if cx.setup.requires_rdma {
+            // Giving up on a busy server would only put the client at the end of its queue again.
+            (before_channel_timeout(cx).and_then(|at| at.checked_sub(cx.core.config.prove_timeout / 2)), last_call(cx))
+        } else {
+            let last_start = cx.io.now + if stretches { left / 4 } else { left / 2 };
+            (Some(last_start), last_call(cx).or_else(|| before_channel_timeout(cx)))
+        };
+
         Self {
             local,
             transcript,
@@ -129,8 +137,8 @@ impl Client {
             search: None,
             attempts: 0,
             shown_at: cx.io.now,
-            last_start: (!cx.setup.requires_rdma).then(|| cx.io.now + if stretches { left / 4 } else { left / 2 }),
-            last_call: last_call(cx).or_else(|| before_channel_timeout(cx)),
+            last_start,
+            last_call,
         }
     }
 
@@ -245,7 +253,10 @@ impl Client {
                 Err(Setback::Final(self.wrong_mac.clone()))
             }
             (State::Listed(survey, ours), M::Ports(server)) => {
-                self.search = Some((survey.clone(), Search::new(Topology { client: ours.clone(), server }, goal(cx))));
+                let search = Search::new(Topology { client: ours.clone(), server }, goal(cx));
+                let luck = || getrandom::u32().unwrap_or_default();
+                let search = if cx.setup.requires_rdma { search.without_tcp(luck()) } else { search };
+                self.search = Some((survey.clone(), search));
                 self.try_next(cx, out)
             }
             (State::Shown(ours), M::Other(Message::Accept(accept))) if accept.transport == Transport::Ucx => {
@@ -406,7 +417,7 @@ impl Client {
                 let finding = search.note_fault(&mut history(), fault, cx.io.now);
                 if finding.is_alarming {
                     log!(warn, cause = %finding.text, "an rdma path is avoided for a while");
-                } else {
+                } else if should_log(&finding.text) {
                     log!(info, reason = %finding.text, "an rdma path is passed over");
                 }
             }

@@ -62,9 +62,11 @@ pub(super) mod field {
     pub(crate) const PROCESS: u16 = 24;
     /// u64 the client's network namespace, u8 1 if the server must have the same.
     pub(crate) const ORIGIN: u16 = 25;
+    /// u8 1: the client requires RDMA or shared memory.
+    pub(crate) const DEMAND: u16 = 26;
 
     /// The highest field type. 4 and 12 are reserved.
-    pub(crate) const LAST: u16 = ORIGIN;
+    pub(crate) const LAST: u16 = DEMAND;
 }
 
 /// Encodes `message`.
@@ -127,6 +129,19 @@ impl OpeningId {
     pub fn of(hello: &[u8]) -> Option<Self> {
         Fields::parse(hello.get(ENVELOPE..)?).ok()?.array(field::INVITE).ok().map(Self)
     }
+}
+
+/// Adds to an encoded hello that its client takes no connection over TCP.
+pub fn with_demand(hello: Vec<u8>) -> Vec<u8> {
+    let mut out = Writer(hello);
+    out.field(field::DEMAND, &[&[1]]);
+    out.finish()
+}
+
+/// Returns true if an encoded hello has the field of [`with_demand`].
+pub fn has_demand(hello: &[u8]) -> bool {
+    let fields = hello.get(ENVELOPE..).and_then(|fields| Fields::parse(fields).ok());
+    fields.is_some_and(|fields| matches!(fields.array(field::DEMAND), Ok([1])))
 }
 
 const RDMA: u8 = 1;

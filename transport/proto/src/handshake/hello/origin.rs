@@ -10,7 +10,7 @@ use super::{
 pub struct Origin {
     /// Differs between hosts, and between the network namespaces of one host.
     pub namespace: u64,
-    /// The socket's peer has a loopback address, and the user has not allowed RDMA to bypass a proxy there.
+    /// The socket's peer has a loopback address or the socket's own, and the user has not allowed RDMA to bypass a proxy there.
     pub expects_neighbour: bool,
 }
 
@@ -37,7 +37,16 @@ impl Origin {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::handshake::hello::{Message, Ready, encode};
+    use crate::handshake::hello::{Message, Ready, encode, has_demand, with_demand};
+
+    #[test]
+    fn a_demand_leaves_the_other_fields_alone() {
+        let origin = Origin { namespace: 7, expects_neighbour: true };
+        let plain = origin.append_to(encode(&Message::Ready(Ready)));
+        let demanding = with_demand(plain.clone());
+        assert!(!has_demand(&plain) && !has_demand(&[]) && has_demand(&demanding));
+        assert_eq!(Origin::of(&demanding), Some(origin));
+    }
 
     #[test]
     fn either_side_may_see_the_proxy() {

@@ -15,6 +15,8 @@ pub(super) struct Record {
     pub(super) strikes: Strikes,
     /// Some attempt has worked.
     pub(super) has_worked: bool,
+    /// When the last attempt has ended.
+    pub(super) tried: Instant,
 }
 
 /// The records of paths, by a hash of their ports.
@@ -27,8 +29,8 @@ impl History {
     }
 
     pub(super) fn note_fault(&mut self, path: u64, fault: Fault, now: Instant) {
-        let mut record =
-            self.get(path, now).unwrap_or(Record { fault: None, strikes: Strikes::none(now), has_worked: false });
+        let has_none = Record { fault: None, strikes: Strikes::none(now), has_worked: false, tried: now };
+        let mut record = Record { tried: now, ..self.get(path, now).unwrap_or(has_none) };
         if record.fault.replace(fault).is_none() {
             // Another dispatcher may have noted its success with a later time.
             record.strikes = Strikes::none(now);
@@ -38,7 +40,7 @@ impl History {
     }
 
     pub(super) fn note_success(&mut self, path: u64, now: Instant) {
-        self.insert(path, Record { fault: None, strikes: Strikes::none(now), has_worked: true });
+        self.insert(path, Record { fault: None, strikes: Strikes::none(now), has_worked: true, tried: now });
     }
 
     fn insert(&mut self, path: u64, record: Record) {

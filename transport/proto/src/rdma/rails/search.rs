@@ -6,6 +6,8 @@
 //! - A network in which nothing has worked loses its turn to the others after every two silent ports.
 //! - Among equally good paths, those come first whose ports have failed least, here or with similar servers.
 //! - When time runs out, a last attempt takes a path that has worked.
+//! - A client that [requires RDMA](Search::without_tcp) has no TCP to use during a pause. If all likely paths have failed, each of
+//!   its handshakes tries one of them again.
 //!
 //! A channel that has not got the best path comes back with a [`Goal`], for one attempt at a better one. So hints and other servers only
 //! delay a path, and never exclude it.
@@ -107,6 +109,8 @@ pub struct Search {
     /// The one that is being tried.
     current: usize,
     is_last_attempt: bool,
+    /// A random number, if the client has no connection and takes none over TCP.
+    without_tcp: Option<u32>,
     /// A path has failed in this handshake.
     pub has_failed: bool,
     /// The first path for which a side had no worker, and why.
@@ -125,7 +129,21 @@ impl Search {
             path,
         };
         let candidates = topology.paths().into_iter().map(candidate).collect();
-        Self { topology, goal, candidates, current: 0, is_last_attempt: false, has_failed: false, no_worker: None }
+        Self {
+            topology,
+            goal,
+            candidates,
+            current: 0,
+            is_last_attempt: false,
+            without_tcp: None,
+            has_failed: false,
+            no_worker: None,
+        }
+    }
+
+    /// Searches for a client that requires RDMA. `luck` is a random number. This changes nothing for a channel that looks for a better path.
+    pub fn without_tcp(self, luck: u32) -> Self {
+        Self { without_tcp: self.goal.is_none().then_some(luck), ..self }
     }
 
     /// The path that [`Self::advance`] has chosen.
@@ -142,6 +160,12 @@ impl Search {
 
         let all = self.known(history, now);
         let mut pool: Vec<_> = all.iter().copied().filter(|known| known.pause(now).is_none()).collect();
+
+        if let Some(next) = self.without_tcp.filter(|_| !self.has_failed).and_then(|luck| repeat(&all, &pool, luck)) {
+            self.current = next;
+            self.is_last_attempt = true;
+            return true;
+        }
 
         if self.is_last_attempt {
             pool.retain(Known::is_proven);
@@ -318,6 +342,17 @@ fn pursue(goal: Goal, pool: &mut Vec<Known<'_>>) {
         pool.retain(|known| Some(known.path.grade()) == best);
     }
     *pool = vec![pool[goal.luck as usize / 4 % pool.len()]];
+}
+
+/// The path to try in spite of its pause, unless the `pool` of those without one has a better choice. The paths that would work in a sound
+/// cluster take turns. The others get a quarter of the handshakes, or else those between unconnected ports would delay the end of an outage.
+fn repeat(all: &[Known<'_>], pool: &[Known<'_>], luck: u32) -> Option<usize> {
+    let mut failed: Vec<_> = all.iter().copied().filter(|known| known.fault().is_some()).collect();
+    let explores = !narrow(&mut failed, Known::is_expected) || luck.is_multiple_of(4);
+    if pool.iter().any(|known| if known.is_expected() { known.fault().is_none() } else { explores }) {
+        return None;
+    }
+    failed.iter().min_by_key(|known| known.here.map(|record| record.tried)).map(|known| known.index)
 }
 
 /// Keeps the paths that fit, and returns true, unless there are none.

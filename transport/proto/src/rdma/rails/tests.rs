@@ -207,6 +207,35 @@ fn shake(
     (None, search)
 }
 
+/// Each handshake takes 3 s, for the proof and the channel's backoff.
+#[test]
+fn a_client_that_requires_rdma_finds_any_port_that_returns_and_others_keep_their_pauses() {
+    let topology = in_subnets(&[0, 1, 2], &[0, 1, 2]);
+    for returns in 0..3 {
+        let mut history = History::default();
+        let mut now = Instant::now();
+        let mut insist = |history: &mut History, is_back: bool| {
+            now += Duration::from_secs(3);
+            let mut search = Search::new(topology.clone(), None).without_tcp(1);
+            let mut attempts = 0;
+            while search.advance(history, now, false) {
+                attempts += 1;
+                if is_back && search.current().rails.iter().all(|rail| rail.client == returns) {
+                    return (true, attempts, now);
+                }
+                search.note_fault(history, Fault::Lost(Step::Short), now);
+            }
+            (false, attempts, now)
+        };
+
+        insist(&mut history, false);
+        let later: Vec<_> = (0..500).map(|_| insist(&mut history, false)).collect();
+        assert!(later.iter().all(|(_, attempts, _)| *attempts == 1), "each handshake tries one path");
+        assert!(!Search::new(topology.clone(), None).advance(&history, later[499].2, false), "the long pauses stay");
+        assert!((0..topology.paths().len()).any(|_| insist(&mut history, true).0), "port {returns}");
+    }
+}
+
 #[test]
 fn the_only_sound_rail_is_found_although_pauses_end_meanwhile() {
     let topology = in_subnets(&[100; 4], &[100; 4]);
