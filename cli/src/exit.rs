@@ -48,7 +48,7 @@ pub(crate) const NO_UCX: &str =
 /// Why a command failed.
 #[derive(Debug)]
 pub(crate) struct Failure {
-    exit: Exit,
+    pub(crate) exit: Exit,
     text: String,
     /// What to do about it.
     hint: Option<String>,

@@ -44,7 +44,10 @@ use std::{
 
 use ucrpc::{
     Code, Status,
-    transport::{__private::cluster_key, ClusterKey},
+    transport::{
+        __private::{cluster_key, requires_rdma},
+        ClusterKey, ConnectionConfig,
+    },
 };
 
 use self::{
@@ -142,12 +145,19 @@ pub(crate) fn run(args: &Args) -> Done {
         return probe::run();
     }
     args.options.settings.check().map_err(Failure::usage)?;
+    if args.options.allow_tcp && is_rdma_required() {
+        return Err(Failure::usage("--allow-tcp contradicts UCRPC_REQUIRE").hint("leave out one of them"));
+    }
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(take_role(args));
     // A probe ends with its standard input, so nothing has to wait for it.
     runtime.shutdown_background();
     done
+}
+
+fn is_rdma_required() -> bool {
+    requires_rdma(&ConnectionConfig::default())
 }
 
 async fn take_role(args: &Args) -> Done {
@@ -211,7 +221,7 @@ async fn try_locally(args: &Args) -> Result<Report, Failure> {
     let agents = (0..LOCAL_HOSTS).map(start).collect::<Result<Vec<_>, _>>()?;
 
     let mut options = args.options.clone();
-    options.allow_tcp = true;
+    options.allow_tcp = !is_rdma_required();
     // The processes compete for the same cores.
     options.slow_factor.get_or_insert(f64::INFINITY);
     coordinator::run(agents.iter().map(|agent| agent.address.to_string()).collect(), Vec::new(), &key, &options).await

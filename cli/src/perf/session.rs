@@ -323,6 +323,10 @@ pub(super) async fn connect(
     let channel = channel.on(dispatcher).timeout(timeout).connect_lazy()?;
     let explain = |status| {
         let failure = Failure::from(status).while_doing(format!("cannot connect to {address}"));
+        // A server that refuses RDMA does run.
+        if failure.exit == Exit::NoUcx {
+            return failure.hint(format!("ucrpc doctor --peer {address} says what to change on either side"));
+        }
         failure
             .hint("check that the server runs there, for example ucrpc perf server; ucrpc doctor --peer ADDR says more")
     };

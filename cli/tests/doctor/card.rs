@@ -40,6 +40,15 @@ fn a_missing_provider_is_the_only_error() {
 
 #[test]
 #[ignore = "needs the simulated ConnectX: cargo xtask test connectx"]
+fn the_remedy_names_only_the_variable_that_the_user_has_set() {
+    let said = examine(&hosts::plain(Place { number: 1, of: 2 })[..1], &[("UCX_IB_GPU_DIRECT_RDMA", "yes")], |_| {});
+    let fixes: String = said.findings().iter().filter_map(|finding| finding["fix"].as_str()).collect();
+    assert!(said.expect("ucx-start", "error").contains("unset UCX_IB_GPU_DIRECT_RDMA"));
+    assert!(!fixes.contains("unset UCX_TLS") && !fixes.contains("unset UCX_NET_DEVICES"), "{fixes}");
+}
+
+#[test]
+#[ignore = "needs the simulated ConnectX: cargo xtask test connectx"]
 fn a_ucx_without_devx_is_named() {
     let said = examine(&hosts::plain(Place { number: 1, of: 2 })[..1], &[("CARD_UCX_DEVX", "0")], |_| {});
     assert!(said.expect("devx", "warning").contains("install a UCX with DEVX"));

@@ -184,7 +184,11 @@ fn harmful_settings_are_warnings() {
 fn few_open_files_are_an_error() {
     let command = doctor_under("sh", &["-c", "ulimit -n 200; exec \"$@\"", "sh"]);
     let (_, text) = compare(command, "open-files", "error");
-    assert!(text.contains("only 200 files") && text.contains("ulimit -n"), "{text}");
+    assert!(text.contains("only 200 files") && text.contains("raise the hard limit"), "{text}");
+
+    let command = doctor_under("sh", &["-c", "ulimit -n 900; ulimit -Sn 200; exec \"$@\"", "sh"]);
+    let (_, text) = compare(command, "open-files", "error");
+    assert!(text.contains("ulimit -n 900"), "{text}");
 }
 
 #[test]

@@ -86,6 +86,16 @@ fn without_a_cluster_or_a_key_it_tests_local_processes() {
 }
 
 #[test]
+fn with_required_rdma_no_run_over_tcp_passes() {
+    let key = Key::of("");
+    let run = |arg| finish(start(key.fabric(&[arg, PATIENT]).args(BRIEF).env("UCRPC_REQUIRE", "rdma")));
+    expect(&run("--json"), &["local0", "local1", "local2", "local3"].map(|host| (host, "no_port")));
+
+    let output = run("--allow-tcp");
+    assert!(output.status.code() == Some(2) && stderr(&output).contains("contradicts"), "{}", stderr(&output));
+}
+
+#[test]
 fn tcp_is_an_error_unless_it_is_allowed() {
     let key = Key::of("a");
     let agents = [key.agent("host"), key.agent("host")];

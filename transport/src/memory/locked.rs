@@ -108,9 +108,7 @@ impl Budget {
     pub(crate) fn refusal(&self) -> Option<String> {
         (self.limit < LEAST).then(|| {
             let (limit, least) = (self.limit >> 10, LEAST >> 20);
-            format!(
-                "this process may lock {limit} KiB of memory, and verbs need {least} MiB: {REMEDY}, or leave verbs out (UCX_TLS=^ib)"
-            )
+            format!("this process may lock {limit} KiB of memory, and verbs need {least} MiB: {REMEDY}")
         })
     }
 

@@ -16,6 +16,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     }
     if let (Some(link), Some(peer)) = (&facts.peer, evidence.peer) {
         found.push(to_peer(link, peer, facts));
+        found.extend(unmet_demand(evidence, link, peer));
         found.extend(link.tls.iter().map(|tls| tls.finding(peer)));
         found.extend(link.traffic.iter().map(|traffic| traffic.finding(peer)));
     }
@@ -76,6 +77,16 @@ fn on_this_host(evidence: &Evidence<'_>, facts: &Facts) -> Finding {
     )
     .effect("small messages take many times as long")
     .fix("unset UCX_TLS, or add posix,sysv to it; make sure that /dev/shm has free space")
+}
+
+/// The doctor itself connects without the demand, so that it learns the reason for TCP.
+fn unmet_demand(evidence: &Evidence<'_>, link: &Link, peer: &str) -> Option<Finding> {
+    let is_required = evidence.machine.env("UCRPC_REQUIRE") == Some("rdma");
+    (is_required && (link.fallback.is_some() || link.is_brpc) && !peer.starts_with("tcp://")).then(|| {
+        Finding::error("peer-require", format!("UCRPC_REQUIRE=rdma, and the connection to {peer} has only TCP"))
+            .effect("calls to that server fail")
+            .fix("see the finding about the peer, or unset UCRPC_REQUIRE")
+    })
 }
 
 fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {

@@ -15,8 +15,8 @@ const MEMLOCK_ENOUGH: u64 = 256 << 20;
 const MEMLOCK_ROOMY: u64 = 4 << 30;
 /// Descriptors that a process uses before its first connection.
 const BASE: u64 = 64;
-/// Descriptors of one connection over UCX: its own socket, and those of its lanes.
-const EACH: u64 = 3;
+/// The limit on open files that the doctor recommends.
+const MANY_FILES: u64 = 1 << 20;
 /// Dispatchers that a program has by default at most.
 const DISPATCHERS: usize = 4;
 
@@ -71,19 +71,20 @@ fn files(evidence: &Evidence<'_>) -> Option<Finding> {
     let Some(soft) = limit.soft.filter(|soft| *soft <= 4096) else {
         return Some(Finding::ok("open-files", "this process may open enough files"));
     };
-    let room = soft.saturating_sub(BASE) / EACH;
+    let room = soft.saturating_sub(BASE);
     let what = format!("this process may open only {soft} files");
     let finding = match soft {
         ..256 => Finding::error("open-files", what),
         256..2048 => Finding::warning("open-files", what),
         _ => Finding::info("open-files", what),
     };
-    let hard = limit.hard.map_or_else(|| "1048576".to_owned(), |hard| hard.to_string());
-    Some(
-        finding
-            .effect(format!("at most about {room} connections over UCX, which need {EACH} descriptors each"))
-            .fix(format!("ulimit -n {hard}. Permanently: LimitNOFILE=1048576 in the systemd unit")),
-    )
+    let permanent = format!("LimitNOFILE={MANY_FILES} in the systemd unit, or docker run --ulimit nofile={MANY_FILES}");
+    let fix = match limit.hard.unwrap_or(MANY_FILES) {
+        hard if hard > soft => format!("ulimit -n {hard}. Permanently: {permanent}"),
+        _ => format!("raise the hard limit, which needs root: nofile in /etc/security/limits.conf, {permanent}"),
+    };
+    let effect = format!("at most about {room} connections over TCP or RDMA, or a third as many over shared memory");
+    Some(finding.effect(effect).fix(fix))
 }
 
 fn address_space(evidence: &Evidence<'_>) -> Option<Finding> {

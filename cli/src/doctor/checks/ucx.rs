@@ -44,6 +44,9 @@ fn unusable(evidence: &Evidence<'_>, reason: &Reason) -> Finding {
     let (id, fix) = match (reason.kind, chosen) {
         (ReasonKind::Disabled, _) => ("ucx-library", "unset UCRPC_UCX_LIBRARY".to_owned()),
         _ if evidence.library().is_some() => ("ucx-start", "see the other findings about UCX".to_owned()),
+        _ if reason.text.contains("the process already has") => {
+            ("ucx-library", "unset UCRPC_UCX_LIBRARY, or keep LD_PRELOAD from loading another UCX".to_owned())
+        }
         (_, Some(path)) => {
             ("ucx-library", format!("unset UCRPC_UCX_LIBRARY, or set it to a libucp.so.0 or its directory; {path} is neither"))
         }
@@ -74,13 +77,13 @@ fn about(library: &Library) -> Vec<Finding> {
                 .effect(effect)
                 .fix("install a newer UCX on all hosts: both sides need the same major.minor version"),
         );
-    } else if library.version >= (1, 23, 0) {
+    } else if library.version >= (1, 24, 0) {
         found.push(
             Finding::info(
                 "ucx-version",
                 format!("UCX {major}.{minor} is newer than the versions that ucrpc is tested with"),
             )
-            .effect("probably none; tested versions are 1.13 to 1.22"),
+            .effect("probably none; tested versions are 1.13 to 1.23"),
         );
     }
     if library.assertions == Some(true) {
@@ -116,7 +119,7 @@ fn complaints(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = Vec::new();
     let is_about_variables = |text: &str| text.starts_with("unused env") || text.starts_with("(set UCX_WARN_UNUSED");
     for line in lines.filter(|line| !is_about_variables(&line.text)) {
-        let finding = complaint(&line.text, line.level == "ERROR");
+        let finding = complaint(evidence, &line.text, line.level == "ERROR");
         if !found.iter().any(|other| other.what == finding.what) {
             found.push(finding);
         }
@@ -124,20 +127,44 @@ fn complaints(evidence: &Evidence<'_>) -> Vec<Finding> {
     found
 }
 
-fn complaint(text: &str, is_error: bool) -> Finding {
+/// The remedy if UCX is left without a device. It names only variables that the user has set, because ucrpc passes its own choice of
+/// transports and devices to UCX, which then quotes that.
+fn without_devices(evidence: &Evidence<'_>) -> String {
+    let needs_gpu = evidence.machine.env("UCX_IB_GPU_DIRECT_RDMA").is_some_and(|it| it.starts_with(['y', 'Y', '1']));
+    let suspects = [needs_gpu.then_some("UCX_IB_GPU_DIRECT_RDMA"), Some("UCX_TLS"), Some("UCX_NET_DEVICES")];
+    let set: Vec<_> = suspects.into_iter().flatten().filter(|name| evidence.machine.env(name).is_some()).collect();
+    if set.is_empty() {
+        "see the other findings, and check ucx.conf; UCX_LOG_LEVEL=debug says why UCX drops a device".to_owned()
+    } else {
+        format!("unset {}", set.join(" "))
+    }
+}
+
+fn complaint(evidence: &Evidence<'_>, text: &str, is_error: bool) -> Finding {
     const NO_START: &str = "UCX does not start: auto:// addresses use TCP, ucx:// addresses fail";
+    if text.contains("Couldn't enable GPUDirect RDMA") {
+        return Finding::error("ucx-gpu-direct", text)
+            .effect("UCX leaves this card out")
+            .fix("unset UCX_IB_GPU_DIRECT_RDMA, or load the GPU's driver; ucrpc does not need GPUDirect");
+    }
     if text.starts_with("transport '") {
         return Finding::error("ucx-tls", format!("UCX_TLS: {text}"))
             .effect("UCX uses only the other transports; if there are none, it does not start")
             .fix("unset UCX_TLS, or choose from the transports above");
     }
     if text.contains("device '") && text.contains("is not available") {
-        return Finding::error("ucx-devices", format!("UCX_NET_DEVICES: {text}"))
+        let (what, fix) = match evidence.machine.env("UCX_NET_DEVICES") {
+            Some(_) => {
+                (format!("UCX_NET_DEVICES: {text}"), "unset UCX_NET_DEVICES, or choose from the devices above".into())
+            }
+            None => (text.to_owned(), without_devices(evidence)),
+        };
+        return Finding::error("ucx-devices", what)
             .effect("UCX cannot reach other hosts over this device; ucrpc uses TCP instead")
-            .fix("unset UCX_NET_DEVICES, or choose from the devices above");
+            .fix(fix);
     }
     if text.starts_with("no usable transports/devices") {
-        return Finding::error("ucx-start", text).effect(NO_START).fix("unset UCX_TLS UCX_NET_DEVICES");
+        return Finding::error("ucx-start", text).effect(NO_START).fix(without_devices(evidence));
     }
     if text.starts_with("Invalid value for ") {
         return Finding::error("ucx-value", text)
