@@ -33,6 +33,11 @@
 //! functions and structures are in [`newer`]: check [`Ucx::at_least`] before using them. Statuses and enums are
 //! integers with constants, never Rust enums, because a newer library may return values that 1.13 does not define.
 //!
+//! # One UCX in a process
+//!
+//! [`load`] takes the UCX that the process has already, also a Python wheel's with renamed libraries. Otherwise it takes the system's, or
+//! the one that [`fall_back_to`] names.
+//!
 //! # Settings
 //!
 //! UCX reads its settings from the environment, some of them while it is being loaded. By default it installs signal

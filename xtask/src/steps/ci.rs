@@ -181,6 +181,30 @@ const CARDS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "ucx-1.23",
+        about: "the UCX of NIXL's wheel on both simulated cards",
+        needs: &[PIP, VERBS_HEADERS],
+        builds: &["sh xtask/scripts/nixl.sh"],
+        lines: &[
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) cargo xtask card cargo test --workspace --test verbs -- costs/",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) cargo xtask card --connectx \
+             cargo test --workspace --test verbs -- flushes/",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test doctor -- --ignored card::",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test verbs -- --test-threads=$((2*$(nproc))) setups/",
+        ],
+        long_adds: &[
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) cargo xtask card --connectx prlimit --memlock=1073741824 \
+             cargo test --workspace --test ordinary -- card/generated_conversations",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
+             cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/nixl.sh) UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card --connectx \
+             prlimit --memlock=1073741824 cargo test --workspace --test contract --test rpc --no-fail-fast",
+        ],
+        ..STEP
+    },
+    Step {
         name: "rdma",
         about: "tests over RDMA in virtual machines with Soft-RoCE",
         needs: crate::rdma_vm::NEEDS,
