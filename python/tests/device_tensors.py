@@ -393,6 +393,21 @@ def test_the_threads_of_a_server_begin_with_the_device_of_its_maker(workers, has
     assert seen == [LAST] * 6
 
 
+def test_tensors_on_the_host_travel_with_a_torch_that_raises_without_an_accelerator(monkeypatch):
+    def refuse():
+        raise RuntimeError("Cannot access accelerator device when none is available.")
+
+    service = ucrpc.Service("test.Host", typed=True)
+
+    @service.method
+    def echo(x: torch.Tensor) -> torch.Tensor:
+        return x
+
+    monkeypatch.setattr(torch.accelerator, "current_accelerator", refuse)
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        assert holds(channel.bind(echo)(torch.ones(4)), 1)
+
+
 def test_a_send_does_not_wait_for_later_work(size, monkeypatch):
     is_queued = threading.Event()
     enter = _copiers._enter

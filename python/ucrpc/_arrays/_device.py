@@ -37,7 +37,11 @@ def is_on_device(value: Any) -> bool:
 def _started_accelerator() -> Any:
     """The kind of device that the program has begun to use, or `None`. Starting CUDA here would break later forks."""
     accelerator = getattr(sys.modules.get("torch"), "accelerator", None)
-    kind = None if accelerator is None else accelerator.current_accelerator()
+    try:
+        kind = None if accelerator is None else accelerator.current_accelerator()
+    except RuntimeError:
+        # The first releases with this function raise if they have no accelerator.
+        return None
     module: Any = None if kind is None else torch().get_device_module(kind)
     return kind if hasattr(module, "is_initialized") and module.is_initialized() else None
 
