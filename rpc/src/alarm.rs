@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Dispatcher, Sleep};
 
@@ -44,6 +44,13 @@ impl Alarm {
             self.sleep = Some((at, dispatcher.sleep_until(at)));
         }
     }
+}
+
+/// Returns `at`, or a time that no process will reach. A wait without a deadline needs that to learn from its [`Alarm`] that the
+/// dispatcher has stopped, or has stayed behind in the parent of a fork.
+pub(crate) fn or_distant(at: Option<Instant>) -> Instant {
+    const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
+    at.unwrap_or_else(|| Instant::now() + CENTURY)
 }
 
 /// Waits for `future`. Returns `None` if it is not ready at `at`, or when the dispatcher has stopped.

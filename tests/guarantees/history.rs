@@ -24,7 +24,7 @@ pub(crate) enum Harm {
     Break,
     /// The server or a socket is silent, so calls may time out.
     Silence,
-    /// The server refuses new calls, and cancels what outlasts its grace period.
+    /// The server sends its clients away, and cancels what outlasts its grace period.
     Stop,
     /// The channel has new credentials.
     Token,
@@ -38,6 +38,8 @@ pub(crate) struct Call {
     pub(crate) is_repeatable: bool,
     /// Its timeout may be too short even for a healthy server.
     pub(crate) is_hasty: bool,
+    /// How often the server's interceptor has refused it.
+    pub(crate) refusals: usize,
     /// `None` if its caller has dropped it.
     pub(crate) end: Option<Result<(), Status>>,
     /// The byte stream before it, and how many of its messages must be ready when the handler starts.
@@ -147,11 +149,12 @@ impl History {
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
             // The handler of an upload may outlast the grace period.
             Code::ELOGOFF if is_stopped && call.is_stream && call.during.end >= call.during.start + GRACE => true,
-            // Such a refusal is repeated, unless the policy forbids that, or a later call may have run.
-            Code::ELOGOFF if is_stopped && self.may_be_passed(&call.during, settings) => runs == 0,
-            Code::ELOGOFF if is_stopped => {
-                let is_worn_out = self.count(Harm::Stop, &call.during) >= ATTEMPTS;
-                !settings.has_retries || call.is_stream || settings.max_concurrency.is_some() || is_worn_out
+            // A refusal is repeated, unless the policy forbids that, or a later call may have run.
+            Code::ELOGOFF if call.refusals > 0 => {
+                let has_later = self.calls.get(number + 1).is_some_and(|it| it.during.start <= call.during.end);
+                let keeps_order = has_later && !call.is_repeatable && !settings.is_concurrent;
+                let is_worn_out = call.refusals >= ATTEMPTS || settings.max_concurrency.is_some();
+                runs == 0 && (!settings.has_retries || keeps_order || is_worn_out)
             }
             _ => false,
         };

@@ -15,7 +15,7 @@ use ucrpc::{MemoryRegion, Status};
 use crate::clock;
 use crate::history::{Call, FOR_EVER, Harm, Log, SLACK, is_over_quota};
 use crate::order::{Carrier, Order, content, sleep};
-use crate::service::ORDER;
+use crate::service::{NUMBER, ORDER};
 use crate::settings::{Act, one_in, time};
 use crate::typed;
 use crate::world::{AMPLE, GRACE, World};
@@ -87,7 +87,7 @@ impl Script {
         let during = clock::now()..FOR_EVER;
         let follows = self.follows.get();
         let calls = &mut self.world.witness.history().calls;
-        calls.push(Call { during, is_stream, is_repeatable, is_hasty, end: None, follows });
+        calls.push(Call { during, is_stream, is_repeatable, is_hasty, refusals: 0, end: None, follows });
         (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
     }
 
@@ -129,6 +129,9 @@ impl Script {
         let carrier = if reads_file { Carrier::File } else { Carrier::Message };
         let request = EchoRequest::from(Order { call: number, answer: down, wait, log: None, carrier });
         let mut call = self.client.echo(request.clone()).timeout(timeout);
+        if self.world.settings.acts.contains(&Act::Intercept) {
+            call = call.metadata(NUMBER, number.to_string());
+        }
         if up > 0 {
             call = call.attachment(self.world.witness.attachment(number, up));
         }
@@ -292,6 +295,7 @@ impl Script {
                     fastrand::choice(0..cancels.len()).into_iter().for_each(|at| drop(cancels.swap_remove(at)));
                 }
                 Act::Token => self.renew_token(step),
+                Act::Intercept => self.world.witness.refuse_after(fastrand::usize(..5)),
                 Act::Sleep => sleep(time(21)).await,
                 Act::Idle => {
                     self.settle().await;

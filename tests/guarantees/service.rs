@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use testkit::echo::{EchoRequest, EchoResponse, echo_server::Echo};
 use ucrpc::raw::service::StreamOffer;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
-use ucrpc::{CallContext, Dispatcher, Status, Streaming};
+use ucrpc::{CallContext, Code, Dispatcher, ServerInterceptor, Status, Streaming};
 
 use crate::clock;
 use crate::history::{History, Run};
@@ -22,6 +22,9 @@ const TICK: Duration = Duration::from_nanos(1);
 
 /// The key of the metadata that has an upload's [`Order`].
 pub(crate) const ORDER: &str = "order-bin";
+
+/// The key of the metadata that tells the [`Refuser`] the number of a call.
+pub(crate) const NUMBER: &str = "number";
 
 /// A value that counts until it is dropped.
 struct Counted {
@@ -41,6 +44,8 @@ pub(crate) struct Witness {
     history: Mutex<History>,
     /// The open byte streams by their numbers, each with the waker of the task that reads it.
     streams: Mutex<Vec<(usize, ByteStream, Waker)>>,
+    /// How many calls the [`Refuser`] lets pass before its next refusal.
+    passes: Mutex<Option<usize>>,
     /// Each attachment and each running handler has a clone.
     pub(crate) held: Arc<()>,
 }
@@ -48,6 +53,10 @@ pub(crate) struct Witness {
 impl Witness {
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap()
+    }
+
+    pub(crate) fn refuse_after(&self, calls: usize) {
+        *self.passes.lock().unwrap() = Some(calls);
     }
 
     pub(crate) fn attachment(&self, call: usize, len: usize) -> Bytes {
@@ -84,6 +93,23 @@ impl Witness {
         let mut history = self.history();
         let ready = history.logs.iter().map(|log| log.received).collect();
         history.runs.push(Run { call: order.call, ready });
+    }
+}
+
+/// Refuses a call with the code of a stopping server, although it lets later ones pass.
+pub(crate) struct Refuser(pub(crate) Arc<Witness>);
+
+impl ServerInterceptor for Refuser {
+    fn request(&self, cx: &mut CallContext) -> Result<(), Status> {
+        let Some(number) = cx.metadata().get(NUMBER) else { return Ok(()) };
+        let mut passes = self.0.passes.lock().unwrap();
+        let refuses = *passes == Some(0);
+        *passes = passes.and_then(|count| count.checked_sub(1));
+        if !refuses {
+            return Ok(());
+        }
+        self.0.history().calls[number.parse::<usize>().unwrap()].refusals += 1;
+        Err(Status::new(Code::ELOGOFF, "this shard takes no calls now"))
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) enum Act {
     Close,
     Cancel,
     Token,
+    /// The server's interceptor refuses one of the next calls, as a server might while it hands a shard over.
+    Intercept,
     /// The server stops gracefully, and its successor already listens.
     Restart,
     /// The server stops at once, and its successor already listens.
@@ -88,6 +90,7 @@ impl Settings {
         acts.extend(
             [Refuse, CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)),
         );
+        acts.extend(one_in(3).then_some(Intercept));
         // Only a concurrent server has side connections for calls.
         acts.extend([CutSide, HoldSide, ForgetSide].into_iter().filter(|_| is_concurrent && one_in(3)));
         // These would bring a concurrent server's workers into play, which run in real time.

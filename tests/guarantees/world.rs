@@ -13,8 +13,8 @@ use crate::clock;
 use crate::history::{FOR_EVER, Harm, SLACK};
 use crate::network::Network;
 use crate::script::{REGION, Script};
-use crate::service::{Handler, Witness};
-use crate::settings::Settings;
+use crate::service::{Handler, Refuser, Witness};
+use crate::settings::{Act, Settings};
 
 /// A timeout that only a fault lets a call reach.
 pub(crate) const AMPLE: Duration = Duration::from_secs(40);
@@ -114,6 +114,9 @@ impl World {
         server =
             settings.max_age_grace.into_iter().fold(server, |server, grace| server.max_connection_age_grace(grace));
         server = settings.max_concurrency.into_iter().fold(server, |server, most| server.max_concurrency(most));
+        if settings.acts.contains(&Act::Intercept) {
+            server = server.interceptor(Refuser(self.witness.clone()));
+        }
         if settings.has_small_quota {
             // The quota always leaves room for one message of this length.
             server = server.max_message(1 << 20);

@@ -164,3 +164,33 @@ fn a_call_in_a_forked_child_fails_at_once_and_leaves_the_parents_connection_alon
     }
     dispatcher.shutdown();
 }
+
+/// No deadline ends these waits, and nobody in the child sends what the channel's queue has.
+#[test]
+fn a_channel_without_a_timeout_fails_at_once_in_a_forked_child() {
+    if !is_alone() {
+        return;
+    }
+    let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+    let server = Server::builder().on(&dispatcher).listen("tcp://127.0.0.1:0").start().unwrap();
+    let nobody = format!("unix://{}/nobody", tempfile::tempdir().unwrap().path().display());
+    let endless = |channel: ucrpc::ChannelBuilder| channel.on(&dispatcher).timeout(None).connect_lazy().unwrap();
+    let open = endless(Channel::builder(server.address()));
+    assert_eq!(ask(&open), Code::ENOSERVICE);
+    let backoff = ucrpc::Backoff { first: LONG, max: LONG, jitter: 0.0 };
+    let waiting = endless(Channel::builder(nobody).wait_for_ready(true).reconnect(backoff));
+    assert!(futures_util::FutureExt::now_or_never(waiting.connected()).is_none());
+    testkit::wait::eventually("the channel backs off", || {
+        waiting.health()[0].state == ucrpc::cluster::ServerState::Down
+    });
+    // The dispatcher holds no lock of the channel after it has answered this.
+    assert_eq!(ask(&open), Code::ENOSERVICE);
+
+    let child = Child::fork(|| {
+        assert_eq!([ask(&open), ask(&waiting)], [Code::ECLOSE; 2]);
+        assert_eq!(waiting.block_on(waiting.connected()).unwrap_err().code(), Code::ECLOSE);
+    });
+    child.finish();
+    assert_eq!(ask(&open), Code::ENOSERVICE);
+    dispatcher.shutdown();
+}

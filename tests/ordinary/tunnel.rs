@@ -224,6 +224,7 @@ async fn a_graceful_stop_waits_for_a_stream_whose_call_has_ended(over: &'static 
     let (mut stream, mut served) = scene.open(&channel).await;
 
     tokio::join!(biased; scene.server.shutdown(Duration::MAX), async {
+        until("the channel is sent away", || channel.transports().is_empty()).await;
         assert!(offer(&channel, b"").await.unwrap_err().did_not_run());
         served.send(Bytes::from("last")).await.unwrap();
         served.close();

@@ -24,6 +24,7 @@ mod loans;
 mod raw;
 mod recorded;
 mod resilience;
+mod restarts;
 mod server;
 mod small;
 mod streaming;
@@ -86,6 +87,7 @@ const EVERYWHERE: &[&[Case]] = &[
     server::CASES,
     identity::CASES,
     ending::CASES,
+    restarts::CASES,
     streaming::CASES,
     kinds::CASES,
     files::CASES,

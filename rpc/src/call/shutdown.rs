@@ -15,7 +15,7 @@ use ucrpc_transport::{__private::Mutex, Observer, Sender};
 #[repr(u8)]
 pub(crate) enum ServerPhase {
     Running,
-    /// New calls are refused. Running calls go on.
+    /// Clients are sent away, and the new calls of those that cannot be told are refused. Running calls go on.
     Draining,
     /// Running calls are dropped.
     Stopped,

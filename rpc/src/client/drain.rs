@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::task::Context;
-use std::time::{Duration, Instant};
 
 use super::connection::Conn;
 use super::subchannel::Picked;
@@ -15,14 +14,9 @@ use crate::alarm::Alarm;
 /// Requests sent in one turn. Then the dispatcher writes them, and reads the answers to earlier ones.
 const CALLS_PER_TURN: usize = 64;
 
-/// How long a call that is being awaited waits behind the [place](super::table::Place) of a refused call that nobody polls.
-const PLACE_TIMEOUT: Duration = Duration::from_millis(500);
-
 #[derive(Default)]
 pub(super) struct Drain {
     alarm: Alarm,
-    /// The number of the place at the head, and when it expires.
-    place: Option<(u64, Instant)>,
 }
 
 impl Drain {
@@ -41,35 +35,17 @@ impl Drain {
             };
             let fits = |for_stream: bool| !for_stream || number < first_waiting_stream;
             let pick = |for_stream, _: &_| fits(for_stream).then(|| Picked::new(conn.clone(), subchannel.number));
-            let until = match call.map(|call| call.send(&pick)) {
-                Some(Sending::Skipped) => {
+            match call.send(&pick) {
+                Sending::Skipped => {
                     from = number + 1;
                     continue;
                 }
-                Some(Sending::Done) => {
-                    queue.on_sent(number);
-                    None
-                }
-                Some(Sending::Declined) => None,
-                Some(Sending::NotBefore(at)) => Some(at),
-                None => self.wait_for_place(conn, number),
-            };
-            if until.is_some() && self.alarm.poll(&conn.dispatcher, until, cx).is_pending() {
-                return;
+                Sending::Done => queue.on_sent(number),
+                Sending::NotBefore(at) if self.alarm.poll(&conn.dispatcher, Some(at), cx).is_pending() => return,
+                Sending::NotBefore(_) | Sending::Declined => {}
             }
             budget -= 1;
         }
         cx.waker().wake_by_ref();
-    }
-
-    /// Returns until when the place with this number holds up the queue.
-    fn wait_for_place(&mut self, conn: &Conn, number: u64) -> Option<Instant> {
-        let now = Instant::now();
-        match self.place.take().filter(|(waited_for, _)| *waited_for == number) {
-            Some((_, until)) if now < until => self.place = Some((number, until)),
-            Some(_) if conn.subchannel.queue.is_awaited() => conn.subchannel.queue.free_places(..),
-            _ => self.place = Some((number, now + PLACE_TIMEOUT)),
-        }
-        self.place.map(|(_, until)| until)
     }
 }

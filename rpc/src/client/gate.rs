@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use ucrpc_transport::__private::gate::{Change, Facts, Step};
 use ucrpc_transport::__private::outage::Traffic;
-use ucrpc_transport::__private::{card_reads, peer};
+use ucrpc_transport::__private::peer;
 
 use super::connection::Conn;
 use super::send_queue::Lane;
@@ -19,9 +19,7 @@ pub(super) const FENCE: i64 = i64::MAX;
 impl Conn {
     /// Returns true if the channel keeps the order of its calls, and does not know its server to be concurrent.
     pub(super) fn is_ordered(&self) -> bool {
-        let has_offered = self.streams.sides.as_ref().is_some_and(|sides| sides.may_reorder_calls());
-        let lets_pass = card_reads(&self.sender).is_some_and(|reads| reads.passing().is_some());
-        self.is_only && self.streams.link.is_none() && !has_offered && !lets_pass
+        self.is_only && !self.is_concurrent.load(Ordering::Relaxed)
     }
 
     pub(super) fn traffic(&self, calls: &mut CallTable) -> Traffic {
@@ -121,16 +119,5 @@ impl Conn {
     pub(super) fn on_fence_answered(&self) {
         self.calls().gate.on_fence_answered();
         self.streams.wake_task();
-    }
-
-    /// Keeps a place at the head of the channel's queue for the attempt with this id, which has not run, and nor will any later one.
-    /// Call this in the order of the requests, and before the attempt leaves the table.
-    #[cold]
-    pub(super) fn keep_place(&self, calls: &mut CallTable, id: i64) {
-        let is_new = calls.contains(id) && !calls.places.contains_key(&id);
-        if self.keeps_places && calls.gate.is_closing() && is_new && self.is_ordered() {
-            let numbers = calls.place_numbers.get_or_insert_with(|| self.subchannel.queue.numbers_ahead());
-            calls.places.extend(numbers.next().map(|number| (id, self.subchannel.place(number))));
-        }
     }
 }

@@ -16,7 +16,7 @@ use super::balance::EndpointSet;
 use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
-use super::retry::{Backoff, Budget, RetryOn, RetryPolicy};
+use super::retry::{Backoff, Budget, RetryPolicy};
 use super::stats::Counters;
 use super::subchannel::{Picked, Redial, Subchannel};
 use super::subchannels::Subchannels;
@@ -159,7 +159,7 @@ impl ChannelInner {
             retired: false.into(),
             is_only: self.has_one_connection(),
             is_interim,
-            keeps_places: self.sends_in_order() && !matches!(self.retry.on, RetryOn::Never),
+            is_concurrent: self.tunnel.is_some().into(),
             pause_changes: 0.into(),
             searched_pause: 0.into(),
             receive_buffers: buffers,

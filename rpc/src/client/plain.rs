@@ -47,5 +47,5 @@ pub(super) async fn ask(
     if refusal.error_code == Code::ERPCAUTH.to_wire() {
         return Status::from_wire(refusal.error_code, refusal.error_text).map(Err);
     }
-    Some(Ok(meta.signal == Signal::Hello))
+    Some(Ok(meta.signal.is_hello()))
 }

@@ -7,11 +7,9 @@
 //! of answers, which is faster than a lock-free table, whose slots would move between cores one by one.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
 use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 
 use super::deadlines::{Deadlines, Timer};
@@ -24,7 +22,7 @@ use crate::{Code, Status};
 const PLACE_BITS: u32 = 20;
 
 /// Attempts in flight on one connection.
-pub(super) const MAX_CALLS: usize = 1 << PLACE_BITS;
+const MAX_CALLS: usize = 1 << PLACE_BITS;
 
 /// The number of attempts from which the ids begin again. They have room for twice as many.
 const RENUMBER_FROM: u64 = 1 << (62 - PLACE_BITS);
@@ -84,24 +82,8 @@ pub(super) struct CallTable {
     pub(super) movable: BTreeSet<i64>,
     /// The ids of the open byte streams, and of some that have ended.
     pub(super) byte_streams: Vec<i64>,
-    /// The places of refused attempts in the channel's queue, until their callers take them. Drop none under the table's lock.
-    pub(super) places: FxHashMap<i64, Place>,
-    pub(super) place_numbers: Option<Range<u64>>,
     /// The attempts that `entered` no longer counts.
     renumbered: u64,
-}
-
-/// Keeps a number in the channel's queue for a call that a stopping server has refused. Only its caller can put the call there, and
-/// later calls wait for that.
-pub(super) struct Place {
-    pub(super) number: u64,
-    pub(super) free: Box<dyn Fn() + Send + Sync>,
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        (self.free)();
-    }
 }
 
 /// An attempt that has entered the table.
@@ -313,15 +295,6 @@ impl CallTable {
     /// How many attempts have entered.
     pub(super) fn admitted(&self) -> u64 {
         self.renumbered + self.entered
-    }
-
-    pub(super) fn contains(&self, id: i64) -> bool {
-        self.slots.get(Self::place(id)).is_some_and(|slot| slot.id == id && slot.mailbox.is_some())
-    }
-
-    /// The ids of the attempts without an answer, in the order in which they have entered.
-    pub(super) fn ids(&self) -> BTreeSet<i64> {
-        self.slots.iter().filter(|slot| slot.mailbox.is_some()).map(|slot| slot.id).collect()
     }
 
     pub(super) fn waiting(&self) -> usize {

@@ -5,7 +5,7 @@
 //! snapshot of a cluster wakes all, and a pooled connection that comes free wakes the call whose turn it is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Range, RangeBounds};
+use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Waker;
@@ -14,10 +14,6 @@ use std::time::Instant;
 use ucrpc_transport::__private::Mutex;
 
 use crate::call::CallOptions;
-use crate::client::table::MAX_CALLS;
-
-/// New calls get the numbers from here on, and refused calls that return get those below.
-const FIRST_NUMBER: u64 = 1 << 62;
 
 /// Picks an open connection for a call with these options. The flag says that the call waits for the fastest transport.
 pub(crate) type Pick<'a, C> = &'a dyn Fn(bool, &CallOptions) -> Option<C>;
@@ -41,8 +37,7 @@ pub(crate) enum Sending {
     Done,
 }
 
-/// An unsent call. `None` is the [place](crate::client::table::Place) of a refused call.
-type Entry<C> = Option<Arc<dyn Unsent<C>>>;
+type Entry<C> = Arc<dyn Unsent<C>>;
 
 /// The calls by their numbers. Each map has only those that a walk over it concerns.
 struct Waiters<C> {
@@ -61,8 +56,6 @@ pub(crate) struct WaitQueue<C> {
     /// The numbers of the waiters that need a free connection of a pool. Only the first of them may take one.
     turns: Mutex<BTreeSet<u64>>,
     numbers: AtomicU64,
-    /// The lowest number that [`Self::numbers_ahead`] has returned.
-    lowest: AtomicU64,
     /// A copy of whether `unsent` is empty, which each call of a channel with one connection reads.
     is_empty: AtomicBool,
 }
@@ -70,19 +63,12 @@ pub(crate) struct WaitQueue<C> {
 impl<C> WaitQueue<C> {
     pub(crate) fn new(is_pooled: bool) -> Self {
         let waiters = Mutex::new(Waiters { wakers: BTreeMap::new(), unsent: BTreeMap::new() });
-        let [numbers, lowest] = [FIRST_NUMBER; 2].map(AtomicU64::new);
-        Self { is_pooled, waiters, turns: Mutex::default(), numbers, lowest, is_empty: true.into() }
+        Self { is_pooled, waiters, turns: Mutex::default(), numbers: 0.into(), is_empty: true.into() }
     }
 
     /// A number for a call that may have to wait. The lowest is served first.
     pub(crate) fn next_number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Numbers ahead of all others, for the calls that one connection returns. Those have left before any call that still waits.
-    pub(crate) fn numbers_ahead(&self) -> Range<u64> {
-        let end = self.lowest.fetch_sub(MAX_CALLS as u64, Ordering::Relaxed);
-        end - MAX_CALLS as u64..end
     }
 
     /// Adds a call unless it is in the queue, and sets its waker.
@@ -131,7 +117,7 @@ impl<C> WaitQueue<C> {
         next.into_iter().for_each(|number| self.wake(number..=number));
     }
 
-    /// Returns true if there is no unsent call, and no place for one.
+    /// Returns true if there is no unsent call.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.is_empty.load(Ordering::SeqCst)
@@ -141,11 +127,6 @@ impl<C> WaitQueue<C> {
         self.waiters.lock().unsent.len()
     }
 
-    /// Returns true if somebody polls one of the waiting calls.
-    pub(crate) fn is_awaited(&self) -> bool {
-        !self.waiters.lock().wakers.is_empty()
-    }
-
     fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<u64, Entry<C>>) -> T) -> T {
         let mut waiters = self.waiters.lock();
         let result = change(&mut waiters.unsent);
@@ -153,9 +134,9 @@ impl<C> WaitQueue<C> {
         result
     }
 
-    /// Adds a call for others to send, or a place for one. Returns true if a place had this number.
-    pub(crate) fn add_unsent(&self, number: u64, call: Entry<C>) -> bool {
-        self.change(|unsent| unsent.insert(number, call)).is_some()
+    /// Adds a call for others to send.
+    pub(crate) fn add_unsent(&self, number: u64, call: Entry<C>) {
+        self.change(|unsent| unsent.insert(number, call));
     }
 
     /// Undoes [`Self::add_unsent`].
@@ -163,12 +144,7 @@ impl<C> WaitQueue<C> {
         drop(self.change(|unsent| unsent.remove(&number)));
     }
 
-    /// Removes the places among these numbers that their calls have not taken.
-    pub(crate) fn free_places(&self, numbers: impl RangeBounds<u64>) {
-        self.change(|unsent| unsent.extract_if(numbers, |_, call| call.is_none()).for_each(drop));
-    }
-
-    /// The first unsent call or place with at least the number `from`.
+    /// The first unsent call with at least the number `from`.
     pub(crate) fn next_unsent(&self, from: u64) -> Option<(u64, Entry<C>)> {
         self.waiters.lock().unsent.range(from..).next().map(|(number, call)| (*number, call.clone()))
     }
@@ -184,7 +160,7 @@ impl<C> WaitQueue<C> {
         let mut from = 0;
         let end = self.numbers.load(Ordering::Relaxed);
         // Later calls look for a connection themselves.
-        while let Some((number, Some(call))) = self.next_unsent(from).filter(|(number, _)| *number < end) {
+        while let Some((number, call)) = self.next_unsent(from).filter(|(number, _)| *number < end) {
             match call.send(pick) {
                 Sending::Skipped | Sending::NotBefore(_) => {}
                 Sending::Declined => self.wake(number..=number),
@@ -239,7 +215,7 @@ mod tests {
         }
 
         fn add(&self, number: u64, is_stream: bool) {
-            self.queue.add_unsent(number, Some(Arc::new(Call { number, is_stream, log: self.log.clone() })));
+            self.queue.add_unsent(number, Arc::new(Call { number, is_stream, log: self.log.clone() }));
         }
 
         fn events(&self) -> String {

@@ -79,9 +79,8 @@ impl ServerInner {
         self.refusal(Status::new(Code::ELOGOFF, "the server is stopping"))
     }
 
-    /// Finds the method of a new call in brpc's protocol. Refuses the call if the server is stopping.
+    /// Finds the method of a new call in brpc's protocol.
     pub(super) fn resolve(&self, service: &str, method: &str) -> Result<Method, Status> {
-        self.check_running()?;
         let found = self.find(service, method).map_err(|status| self.refusal(status))?;
         Ok(Method { in_place: self.handlers.host().map_or(Site::Dispatcher, |_| Site::Host), ..found })
     }
@@ -559,7 +558,7 @@ mod tests {
         drop(waiting);
         assert_eq!((refused("Echo"), server.stats().running), (None, 0));
         server.life.advance(ServerPhase::Draining);
-        assert_eq!(refused("Echo"), Some(Code::ELOGOFF));
+        assert_eq!(server.check_running().unwrap_err().code(), Code::ELOGOFF);
         let stats = server.stats();
         assert_eq!((stats.started, stats.limited, stats.too_late, stats.panicked), (4, 1, 1, 1));
     }

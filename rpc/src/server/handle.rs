@@ -138,8 +138,10 @@ impl Server {
         self.inner.life.readiness.notify_waiters();
     }
 
-    /// Stops gracefully. The server accepts no more connections, tells ucrpc's clients to go elsewhere, and refuses new
-    /// calls with [`ELOGOFF`](crate::Code::ELOGOFF). Running calls and open streams may end within `grace`. After that
+    /// Stops gracefully. The server accepts no more connections, tells ucrpc's clients to go elsewhere, and serves the calls that
+    /// they have sent before they knew. The new calls of other clients get [`ELOGOFF`](crate::Code::ELOGOFF).
+    ///
+    /// Running calls and open streams may end within `grace`. After that
     /// the server drops them, and their callers get [`ELOGOFF`](crate::Code::ELOGOFF). The future is ready when all
     /// connections are closed and all handlers are gone. Dropping the server then drops its services, unless the
     /// application has a [`Monitor`], or a handler blocks its thread for more than a second.
@@ -156,7 +158,7 @@ impl Server {
     ///
     /// # Cancel safety
     ///
-    /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
+    /// Once it was polled, the server sends its clients away. If the future is dropped, running calls are not stopped.
     pub async fn shutdown(&self, grace: Duration) {
         // The listeners go first, so that a client which is sent away does not connect to this server again.
         for listening in &self.listeners {

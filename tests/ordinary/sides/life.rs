@@ -73,7 +73,7 @@ pub async fn a_graceful_stop_answers_a_request_that_is_arriving(over: &'static O
     until("the request has begun to arrive", || scene.proxy.on_main.load(SeqCst) > LARGE / 16).await;
 
     scene.server.shutdown(LONG).await;
-    assert_eq!(call.await.unwrap().unwrap_err().code(), Code::ELOGOFF);
+    assert!(*call.await.unwrap().unwrap().attachment() == content(0, LARGE));
 }
 
 pub fn is_connection_error(code: Code) -> bool {

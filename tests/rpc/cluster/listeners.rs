@@ -33,7 +33,7 @@ pub const ON_TCP: &[Case] = cases![
     a_descriptor_that_is_no_tcp_listener_is_refused,
     a_server_with_a_successor_waits_for_a_slow_new_client,
     grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects,
-    the_first_retry_of_a_refused_call_reaches_the_successor
+    the_call_after_one_that_crosses_a_stop_reaches_the_successor
 ];
 
 pub const CHILDREN: &[Case] = cases![serve_shared];
@@ -79,13 +79,13 @@ fn a_listener_serves_one_server_after_another(bed: &Bed) {
 }
 
 /// The thread that stops a server may lose its processor before it has woken the connections. A waker makes a call at that moment.
-fn the_first_retry_of_a_refused_call_reaches_the_successor(bed: &Bed) {
+fn the_call_after_one_that_crosses_a_stop_reaches_the_successor(bed: &Bed) {
     struct Caller(Channel);
 
     impl Wake for Caller {
         fn wake(self: Arc<Self>) {
-            let call = call(&self.0).max_attempts(2);
-            assert_eq!(std::thread::spawn(|| who(call)).join().unwrap(), "new");
+            let [crossing, next] = [(); 2].map(|()| call(&self.0).max_attempts(1));
+            assert_eq!(std::thread::spawn(|| [who(crossing), who(next)]).join().unwrap()[1], "new");
         }
     }
 
@@ -99,7 +99,7 @@ fn the_first_retry_of_a_refused_call_reaches_the_successor(bed: &Bed) {
     let mut stopping = pin!(old.monitor().stopping());
     assert!(stopping.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     channel.block_on(old.shutdown(10 * SECOND));
-    assert_eq!(new.stats().started, 1);
+    assert_eq!(old.stats().started + new.stats().started, 3);
 }
 
 fn grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects(bed: &Bed) {

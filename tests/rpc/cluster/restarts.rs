@@ -87,15 +87,18 @@ fn a_stopping_server_answers_the_clients_in_its_accept_queue(bed: &Bed) {
     let began = Instant::now();
     assert!(shutdown.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending());
     drop(blocked);
+    let mut served = 0;
     let channels = calls.map(|(call, channel)| {
-        let status = channel.block_on(call).unwrap_err();
         // If this thread is slow, the server closes the connection before the request is written.
-        assert!([Code::ELOGOFF, Code::ECONNREFUSED].contains(&status.code()), "{status:?}");
+        match channel.block_on(call) {
+            Ok(_) => served += 1,
+            Err(status) => assert_eq!(status.code(), Code::ECONNREFUSED, "{status:?}"),
+        }
         channel
     });
     channels[0].block_on(shutdown);
     assert!(began.elapsed() < 50 * SECOND, "the clients were told to leave");
-    assert_eq!(a.runs(), 0);
+    assert_eq!(a.runs(), served);
 }
 
 fn calls_that_cross_the_close_of_an_unused_connection_count_as_unsent(bed: &Bed) {
@@ -114,9 +117,10 @@ fn calls_that_cross_the_close_of_an_unused_connection_count_as_unsent(bed: &Bed)
             channel.block_on(server.shutdown(100 * SECOND));
             let calls: Vec<_> = (0..count).map(|_| call(&channel).repeatable(false).into_future()).collect();
             drop(blocked);
-            for status in calls.into_iter().map(|call| channel.block_on(call).unwrap_err()) {
-                assert!(status.stats().unwrap().retries > 0, "{status:?}");
-            }
+            let statuses: Vec<_> = calls.into_iter().map(|call| channel.block_on(call).unwrap_err()).collect();
+            assert!(statuses.iter().all(ucrpc::Status::did_not_run), "{statuses:?}");
+            // The retry of an earlier call would run behind this one.
+            assert!(statuses[count - 1].stats().unwrap().retries > 0, "{statuses:?}");
             eventually("the server has closed the socket", || bed.server.stats().handshakes == 0);
         }
     }
@@ -145,7 +149,7 @@ fn a_stopping_server_waits_for_the_request_after_a_tls_handshake(bed: &Bed) {
         std::thread::sleep(300 * MS);
         let status = call(&channel).max_attempts(1).blocking().unwrap_err();
         let is_in_time = began.elapsed() < 2 * SECOND;
-        assert!(status.code() == Code::ELOGOFF || !is_in_time, "{status:?}");
+        assert!(status.code() == Code::ENOSERVICE || !is_in_time, "{status:?}");
         is_in_time
     });
 }

@@ -138,7 +138,6 @@ impl Attempt {
         self.return_buffer(options);
         self.mailbox = None;
         self.conn().calls().remove(self.id);
-        let _place = self.conn().calls().places.remove(&self.id);
         self.conn().depart();
         if matches!(why, NotSent::Connection(_)) {
             self.ended(Outcome::Failed, self.waited);

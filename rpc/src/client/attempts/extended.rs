@@ -8,7 +8,6 @@ use crate::call::Decoded;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::ending::CallEnd;
 use crate::client::subchannels::Search;
-use crate::client::table::Place;
 use crate::mux::Owner;
 use crate::streaming::StreamConfig;
 use crate::testing::PausedTimer;
@@ -34,8 +33,6 @@ pub(super) struct Extended {
     pub(super) is_new: bool,
     /// The channel's queue has the call, as an [`UnsentCall`](super::UnsentCall).
     pub(super) is_shared: bool,
-    /// Where the call returns to the channel's queue, after a stopping server has refused it.
-    pub(super) place: Option<Place>,
     /// The server of the last attempt is known to be concurrent, so a retry keeps no order.
     pub(super) is_unordered: bool,
     /// It may wait in the channel's queue, and has to leave that at its end.

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use super::endpoint_set::{EndpointSet, without_server};
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, or_distant};
 use crate::call::CallOptions;
 use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
@@ -158,11 +158,13 @@ impl ChannelInner {
             }
         }
         let waiter = Waiter(self, self.queue.next_number());
-        let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
-        let late = |()| match until {
+        let (until, mut alarm) = (or_distant(self.limit(deadline, Instant::now()).instant()), Alarm::default());
+        let late = |()| {
             // The timers of a dispatcher that has stopped fire at once.
-            Some(until) if Instant::now() < until => Err(Status::new(Code::ECLOSE, GONE)),
-            _ => Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening()))),
+            if Instant::now() < until {
+                return Err(Status::new(Code::ECLOSE, GONE));
+            }
+            Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())))
         };
         std::future::poll_fn(|cx| {
             self.queue.join(waiter.1, cx.waker());
@@ -170,7 +172,7 @@ impl ChannelInner {
                 Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
                     Poll::Ready(Err(nested::deadlock()))
                 }
-                Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
+                Poll::Pending => alarm.poll(self.place.home(), Some(until), cx).map(late),
                 ready => ready,
             }
         })

@@ -9,7 +9,6 @@ use ucrpc_transport::__private::gate::Step;
 
 use super::{Core, State, Subchannel, Upgrade};
 use crate::client::connection::Conn;
-use crate::client::table::Place;
 
 impl Core {
     /// Lets the spare take requests, if no earlier connection holds it up. Returns the current connection.
@@ -70,16 +69,5 @@ impl Subchannel {
             }
             None => _ = dial(),
         }
-    }
-
-    /// Keeps this number in the channel's queue until the result is dropped.
-    pub(in crate::client) fn place(self: &Arc<Self>, number: u64) -> Place {
-        self.queue.add_unsent(number, None);
-        let subchannel = self.clone();
-        let free = move || {
-            subchannel.queue.free_places(number..=number);
-            subchannel.wake_current();
-        };
-        Place { number, free: Box::new(free) }
     }
 }

@@ -113,6 +113,11 @@ impl Handlers {
         self.is_concurrent
     }
 
+    /// Returns true if handlers start in the order of their connection's requests.
+    pub(in crate::server) fn is_ordered(&self) -> bool {
+        !self.is_concurrent && self.pool.is_none()
+    }
+
     pub(in crate::server) fn pool(&self) -> Option<&Pool> {
         self.pool.as_ref().map(|(pool, _)| pool)
     }

@@ -76,8 +76,7 @@ impl MethodCache {
         Some((rest, &self.entries[self.last].found))
     }
 
-    /// Finds the method of a request. Refuses the call if the server is stopping, or if its stream is of the wrong kind. The `peer` must
-    /// be the same each time.
+    /// Finds the method of a request. Refuses the call if its stream is of the wrong kind. The `peer` must be the same each time.
     #[inline]
     pub(super) fn find(&mut self, server: &ServerInner, peer: &Arc<Peer>, meta: &Meta<'_>) -> Result<&Found, Status> {
         let found = self.find_by_name(server, peer, meta)?;
@@ -94,7 +93,7 @@ impl MethodCache {
             let Some(at) = self.position(names) else { return self.resolve(server, peer, meta) };
             self.last = at;
         }
-        server.check_running().map(|()| &self.entries[self.last].found)
+        Ok(&self.entries[self.last].found)
     }
 
     #[inline(never)]
