@@ -29,6 +29,7 @@ mod plain;
 mod pool;
 mod reader;
 mod receive_buffers;
+mod renewal;
 mod retry;
 mod send_queue;
 mod side;

@@ -275,7 +275,7 @@ impl Script {
     pub(crate) async fn run(self: Rc<Self>) {
         let mut writer = None;
         let mut is_quiet = true;
-        for step in 0..STEPS {
+        for _ in 0..STEPS {
             let act = *fastrand::choice(&self.world.settings.acts).unwrap();
             println!("{:?} {act:?}, next call {}", clock::now(), self.world.witness.history().calls.len());
             let was_quiet = std::mem::take(&mut is_quiet);
@@ -294,7 +294,7 @@ impl Script {
                     cancels.retain(|cancel| !cancel.is_closed());
                     fastrand::choice(0..cancels.len()).into_iter().for_each(|at| drop(cancels.swap_remove(at)));
                 }
-                Act::Token => self.renew_token(step),
+                Act::Token => self.renew_token(),
                 Act::Intercept => self.world.witness.refuse_after(fastrand::usize(..5)),
                 Act::Sleep => sleep(time(21)).await,
                 Act::Idle => {
@@ -323,8 +323,8 @@ impl Script {
         sleep(lasts + RECOVERY).await;
     }
 
-    fn renew_token(&self, token: usize) {
-        self.client.caller().set_credentials(token.to_string());
+    fn renew_token(&self) {
+        self.client.caller().set_credentials(self.world.witness.next_token());
         self.world.witness.history().note(Harm::Token, Duration::ZERO);
     }
 
@@ -337,7 +337,7 @@ impl Script {
         let may_lack_heartbeats =
             settings.has_handshake && self.world.witness.history().has(Harm::Break, &(Duration::ZERO..FOR_EVER));
         if is_stalled && settings.outage_timeout.is_none() && !may_lack_heartbeats {
-            self.renew_token(STEPS);
+            self.renew_token();
         } else if is_stalled {
             self.world.network.borrow_mut().cut_stalled();
         }

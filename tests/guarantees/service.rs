@@ -20,6 +20,9 @@ use crate::typed;
 /// A poll that takes no time at all would not count as a quick one.
 const TICK: Duration = Duration::from_nanos(1);
 
+/// How long a token stays valid after the channel has got the next one.
+const TOKEN_OVERLAP: Duration = Duration::from_millis(500);
+
 /// The key of the metadata that has an upload's [`Order`].
 pub(crate) const ORDER: &str = "order-bin";
 
@@ -46,6 +49,8 @@ pub(crate) struct Witness {
     streams: Mutex<Vec<(usize, ByteStream, Waker)>>,
     /// How many calls the [`Refuser`] lets pass before its next refusal.
     passes: Mutex<Option<usize>>,
+    /// When each token expires that has been replaced. Tokens are the indexes here.
+    expiries: Mutex<Vec<Duration>>,
     /// Each attachment and each running handler has a clone.
     pub(crate) held: Arc<()>,
 }
@@ -53,6 +58,20 @@ pub(crate) struct Witness {
 impl Witness {
     pub(crate) fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap()
+    }
+
+    /// Returns the next token, and lets the former one expire soon.
+    pub(crate) fn next_token(&self) -> String {
+        let mut expiries = self.expiries.lock().unwrap();
+        expiries.push(clock::now() + TOKEN_OVERLAP);
+        expiries.len().to_string()
+    }
+
+    /// A channel begins without a token, which counts as the first one.
+    pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Status> {
+        let index = str::from_utf8(token).unwrap().parse().unwrap_or(0_usize);
+        let has_expired = self.expiries.lock().unwrap().get(index).is_some_and(|at| *at <= clock::now());
+        if has_expired { Err(Status::unauthenticated("the token has expired")) } else { Ok(()) }
     }
 
     pub(crate) fn refuse_after(&self, calls: usize) {

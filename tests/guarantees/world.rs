@@ -114,6 +114,11 @@ impl World {
         server =
             settings.max_age_grace.into_iter().fold(server, |server, grace| server.max_connection_age_grace(grace));
         server = settings.max_concurrency.into_iter().fold(server, |server, most| server.max_concurrency(most));
+        if settings.has_expiring_tokens {
+            let witness = self.witness.clone();
+            server = server.authenticate(move |token| witness.check_token(token));
+            server = server.reauthenticate(Duration::from_millis(300)).grace(Duration::from_millis(100));
+        }
         if settings.acts.contains(&Act::Intercept) {
             server = server.interceptor(Refuser(self.witness.clone()));
         }

@@ -10,6 +10,7 @@ use testkit::{
 };
 use tokio::sync::Semaphore;
 use ucrpc::raw::client::RawCaller;
+use ucrpc::transport::{Dispatchers, Placement};
 use ucrpc::{Bytes, CallContext, Channel, Code, Server, ServerBuilder, Status};
 
 use crate::bed::{Bed, Case, cases};
@@ -18,6 +19,7 @@ pub const CASES: &[Case] = cases![
     an_authenticator_that_waits_holds_up_only_its_client,
     an_authenticator_that_cannot_decide_does_not_blame_the_client,
     credentials_change_while_calls_run,
+    new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher,
 ];
 
 /// This takes 10 s and does not depend on the transport, so it runs only on `mem`.
@@ -117,4 +119,26 @@ fn credentials_change_while_calls_run(bed: &Bed) {
     channel.set_credentials("e");
     assert_eq!(channel.transports().len(), 1, "the same credentials keep the connection");
     eventually("the old connections are closed", || server.connection_infos().len() == 1);
+}
+
+fn new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher(bed: &Bed) {
+    let server = bed.serve(server().authenticate(|_| Ok(Bytes::from("ada"))));
+    let dispatchers = Dispatchers::spawn(2, &bed.config, Placement::RoundRobin).unwrap();
+    let client = EchoClient::new(bed.channel(&server).on(dispatchers.clone()).connect_lazy().unwrap());
+    let channel = client.caller();
+    channel.block_on(channel.connected()).unwrap();
+    let transport = || client.echo(EchoRequest::default()).blocking().unwrap().stats().transport;
+    let in_use = || dispatchers.all().iter().map(|it| it.stats().ucx_endpoints > 0).collect::<Vec<_>>();
+    let (first, first_in_use) = (transport(), in_use());
+
+    for token in 0..5 {
+        channel.set_credentials(token.to_string());
+        if token % 2 == 0 && first == "ucx" {
+            eventually("the old connection closes", || server.connection_infos().is_empty());
+        }
+        assert_eq!(transport() == "ucx", first == "ucx");
+        assert_eq!(in_use(), first_in_use);
+    }
+    drop(client);
+    dispatchers.all().iter().for_each(testkit::bed::finish);
 }

@@ -89,6 +89,8 @@ const CASES: &[Case] = &[
     case!(age::a_client_is_asked_to_leave_only_after_it_has_shown_its_credentials, &[Network::SharedMemory], 1),
     case!(revocation::a_revoked_token_stops_new_calls_and_later_running_ones, ALL, 3),
     case!(revocation::a_token_that_is_renewed_under_load_fails_no_call, DIRECT, 2),
+    case!(revocation::calls_and_streams_outlive_their_token_if_it_is_renewed, DIRECT, 1),
+    case!(revocation::only_a_valid_token_of_the_same_identity_renews_a_stream, &[Network::Unix], 1),
     case!(revocation::a_token_that_works_once_needs_no_recheck, DIRECT, 1),
 ];
 

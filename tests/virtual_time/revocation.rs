@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ucrpc::{Code, ServerBuilder, Status};
 
-use crate::service::{Pace, ms, request};
+use crate::service::{EchoClient, Pace, ms, read_all, request};
 use crate::world::World;
 use crate::{SLACK, clock};
 
@@ -86,5 +86,67 @@ pub(crate) fn a_token_that_works_once_needs_no_recheck(world: &mut World) {
         world.block_on(client.echo(request(id, ms(0)))).0.unwrap();
         OLDEST.store(1, Relaxed);
         world.run_for(3 * NOTICED);
+    }
+}
+
+/// Tokens are numbers. Those of one thousand belong to one user, and expire when they are below [`OLDEST`].
+fn by_user(server: ServerBuilder) -> ServerBuilder {
+    server.identify(async |token, _| match crate::service::number(&token) {
+        UNDECIDED => Err(Status::unavailable("the issuer does not answer")),
+        number if number < OLDEST.load(Relaxed) || number == FORGED => Err(Status::unauthenticated("expired")),
+        number => Ok(number / 1000),
+    })
+}
+
+const FORGED: u32 = 998;
+const UNDECIDED: u32 = 999;
+const OF_A_GUEST: u32 = 1000;
+
+/// Replaces the channel's token, and lets all earlier ones expire a second later.
+fn renew(world: &mut World, client: &EchoClient, number: u32) {
+    client.caller().set_credentials(token(number));
+    world.run_for(ms(1000));
+    OLDEST.store(number, Relaxed);
+}
+
+pub(crate) fn calls_and_streams_outlive_their_token_if_it_is_renewed(world: &mut World) {
+    for configure in [by_user, |server| by_user(server).max_connection_age(GRACE)] as [fn(_) -> _; 2] {
+        OLDEST.store(0, Relaxed);
+        world.configure = configure;
+        world.add_server(Pace::Awaits);
+        let client = world.client(|channel| channel.credentials(token(0)).timeout(None));
+        let mut running = Vec::new();
+        for number in 1..=5 {
+            let call = client.echo(request(number, 2 * NOTICED)).into_future();
+            running.push(world.spawn(async move { call.await.map(drop) }));
+            running.push(world.spawn(read_all(client.list(request(number, 2 * NOTICED)))));
+            // Sometimes the token changes before the server has said that it is ucrpc.
+            world.run_for(Duration::from_micros(fastrand::u64(..1 << fastrand::u32(..20))));
+            renew(world, &client, number);
+            world.run_for(NOTICED / 3);
+        }
+        running.into_iter().for_each(|task| world.join(task).0.unwrap());
+        world.nodes.iter().flat_map(|node| &node.server).for_each(|server| assert_eq!(server.stats().bad_frames, 0));
+    }
+}
+
+pub(crate) fn only_a_valid_token_of_the_same_identity_renews_a_stream(world: &mut World) {
+    world.configure = by_user;
+    world.add_server(Pace::Awaits);
+    // The last one is valid at first, and is revoked after the server has taken it.
+    for renewal in [OF_A_GUEST, FORGED, UNDECIDED, 1] {
+        OLDEST.store(0, Relaxed);
+        let client = world.client(|channel| channel.credentials(token(0)).timeout(None));
+        let stream = world.spawn(read_all(client.list(request(0, 100 * NOTICED))));
+        world.run_for(ms(1000));
+        client.caller().set_credentials(token(renewal));
+        world.run_for(2 * NOTICED);
+
+        OLDEST.store(2, Relaxed);
+        let revoked = clock::now();
+        let (result, took) = world.join(stream);
+        assert_eq!(result.unwrap_err().code(), Code::ERPCAUTH, "{renewal}");
+        assert!(took > 2 * NOTICED + GRACE, "a bad renewal has revoked a good token: {renewal}");
+        assert!(clock::now() - revoked <= NOTICED + GRACE + ms(600), "{renewal}");
     }
 }

@@ -52,6 +52,10 @@ impl Peer {
         Self { identity: Some(identity), ..Self::NONE.clone() }
     }
 
+    pub(crate) fn any_identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
+    }
+
     pub(crate) fn set_identity(&mut self, identity: Identity) {
         self.identity = Some(identity);
     }

@@ -91,15 +91,32 @@ impl Channel {
 
     /// Replaces the credentials of this channel and its clones, for example before a token expires.
     ///
-    /// A connection keeps the credentials with which it has begun. So later calls use new connections, while running calls and
-    /// open streams end on the old ones. Nothing happens if the credentials are the same as before.
+    /// Later calls use new connections, while running calls and open streams stay on the old ones. Nothing happens if the credentials
+    /// are the same as before.
+    ///
+    /// A server of ucrpc lets those calls and streams outlive their former credentials, if its authenticator returns
+    /// [the same identity](crate::server::ServerBuilder::reauthenticate) for the new ones. They must reach it before the former expire.
     pub fn set_credentials(&self, credentials: impl Into<Bytes>) {
         let new = credentials.into();
         let old = self.inner.credentials.lock().replace(new.clone());
         if old != Some(new) {
             self.inner.conns().iter().for_each(|conn| conn.dismiss(Change::Credentials));
             self.inner.closing().inspect(|conn| conn.dismiss(Change::Credentials));
+            self.inner.renew(|| self.inner.credentials());
         }
+    }
+
+    /// Returns true if a connection carries a call or a stream.
+    #[doc(hidden)]
+    pub fn is_busy(&self) -> bool {
+        !self.inner.all_conns.busy().is_empty()
+    }
+
+    /// Shows new credentials to the servers of running calls and open streams. Later calls keep the channel's own, so a thread in the
+    /// background can do this without changing the identity of a call that another thread is about to start.
+    #[doc(hidden)]
+    pub fn renew_running_calls(&self, credentials: &Bytes) {
+        self.inner.renew(|| Some(credentials.clone()));
     }
 
     /// The channel's counters.

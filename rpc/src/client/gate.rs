@@ -71,6 +71,9 @@ impl Conn {
 
     /// Sends new calls to another connection, and closes this one after its last call.
     pub(super) fn dismiss(&self, change: Change) {
+        if matches!(change, Change::Credentials | Change::GoAway) {
+            self.subchannel.note_leaving(self);
+        }
         let mut calls = self.calls();
         calls.gate.request(change);
         self.retired.store(true, Ordering::Release);

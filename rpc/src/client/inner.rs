@@ -16,6 +16,7 @@ use super::balance::EndpointSet;
 use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
+use super::renewal::AllConns;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use super::stats::Counters;
 use super::subchannel::{Picked, Redial, Subchannel};
@@ -87,6 +88,8 @@ pub(super) struct Settings {
     pub(super) hedge: Option<Duration>,
     /// They may change while the channel lives. Only the first requests of a connection look at them.
     pub(super) credentials: Mutex<Option<Bytes>>,
+    /// The connections that may need new credentials.
+    pub(super) all_conns: AllConns,
     /// Credentials may travel without TLS.
     pub(super) trusts_network: bool,
     pub(super) interceptors: Interceptors,
@@ -165,6 +168,8 @@ impl ChannelInner {
             receive_buffers: buffers,
             counters: self.counters.clone(),
         });
+        conn.calls().renewal.credentials = self.credentials();
+        self.all_conns.add(&conn);
         if !conn.is_only {
             conn.calls().gate.open();
         }
@@ -255,10 +260,19 @@ impl ChannelInner {
 
     /// The credentials for a request on this connection. Fails if strangers could read them there.
     pub(super) fn credentials_for(&self, connection: &Sender) -> Result<Option<Bytes>, Status> {
-        let credentials = self.credentials();
-        let info = connection.info().filter(|_| credentials.is_some() && !self.trusts_network);
-        info.map_or(Ok(()), check_secrecy).map_err(|error| Status::from(error).unstarted(true))?;
-        Ok(credentials)
+        self.credentials().map(|credentials| self.check_secrecy(connection).map(|()| credentials)).transpose()
+    }
+
+    /// Fails if strangers could read credentials on this connection.
+    fn check_secrecy(&self, connection: &Sender) -> Result<(), Status> {
+        let info = connection.info().filter(|_| !self.trusts_network);
+        info.map_or(Ok(()), check_secrecy).map_err(|error| Status::from(error).unstarted(true))
+    }
+
+    /// Shows the `newest` credentials to the servers of all running calls and open streams.
+    pub(super) fn renew(&self, newest: impl Fn() -> Option<Bytes>) {
+        let busy = self.all_conns.busy();
+        busy.iter().filter(|conn| self.check_secrecy(&conn.sender).is_ok()).for_each(|conn| conn.renew(&newest));
     }
 
     /// The open connections to all servers.

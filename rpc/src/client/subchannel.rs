@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
 use ucrpc_transport::__private::{Retry, gate::Change, route};
-use ucrpc_transport::{__private::Mutex, Address, Observer, Transport};
+use ucrpc_transport::{__private::Mutex, Address, Dispatcher, Observer, Transport};
 
 use self::reconnect::Reconnect;
 use super::balance::choice::Outcome;
@@ -127,6 +127,8 @@ struct Core {
     retry: Retry,
     /// The transport of the last connection that has broken, for the log.
     broken: Option<Transport>,
+    /// The dispatcher of a healthy connection over UCX that the channel has left. Its worker is ready for the next connection.
+    left_on: Option<Dispatcher>,
     /// In a pool, a call has the subchannel to itself. That lasts until its attempt ends, whatever happens to the connection.
     is_taken: bool,
     /// The part of the channel's queue that has all calls which wait for the next change of the state.
@@ -206,6 +208,7 @@ impl Subchannel {
             reconnect: Reconnect::default(),
             retry: Retry::default(),
             broken: None,
+            left_on: None,
             is_taken: false,
             waiters: None,
             has_late_call: false,
@@ -458,6 +461,17 @@ impl Subchannel {
         let mut core = self.lock();
         core.retry.note_break(route(info), Instant::now());
         core.broken = route(info).is_rdma.then(|| info.transport.clone());
+    }
+
+    /// The channel leaves a connection because of new credentials or a GoAway. If that is over UCX, the next one is dialled on the same
+    /// dispatcher and without a detour over TCP, unless a long list limits such handshakes.
+    pub(crate) fn note_leaving(&self, conn: &Conn) {
+        let is_over_ucx = conn.sender.info().is_some_and(|info| matches!(info.transport, Transport::Ucx(_)));
+        let mut core = self.lock();
+        if is_over_ucx && !self.is_sparing() && matches!(&core.state, State::Ready(it, _) if std::ptr::eq(&**it, conn))
+        {
+            core.left_on = Some(conn.dispatcher.clone());
+        }
     }
 
     /// What the next handshake should know of earlier connections.

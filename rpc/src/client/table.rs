@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 
 use super::deadlines::{Deadlines, Timer};
@@ -82,8 +83,17 @@ pub(super) struct CallTable {
     pub(super) movable: BTreeSet<i64>,
     /// The ids of the open byte streams, and of some that have ended.
     pub(super) byte_streams: Vec<i64>,
+    pub(super) renewal: Renewal,
     /// The attempts that `entered` no longer counts.
     renumbered: u64,
+}
+
+/// The newest credentials that a connection knows of.
+#[derive(Default)]
+pub(super) struct Renewal {
+    pub(super) credentials: Option<Bytes>,
+    /// They have yet to join the send queue, because the server is not known to be ucrpc.
+    pub(super) is_due: bool,
 }
 
 /// An attempt that has entered the table.

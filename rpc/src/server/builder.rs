@@ -214,6 +214,7 @@ impl ServerBuilder {
     ///
     /// ```
     /// # use ucrpc_rpc::{CallContext, Server, Status};
+    /// #[derive(PartialEq)]
     /// struct Tenant(&'static str);
     ///
     /// let server = Server::builder().authenticate(|token| match token {
@@ -226,7 +227,7 @@ impl ServerBuilder {
     /// }
     /// # let _ = (server, tenant);
     /// ```
-    pub fn authenticate<I: Send + Sync + 'static>(
+    pub fn authenticate<I: PartialEq + Send + Sync + 'static>(
         self,
         verify: impl Fn(&[u8]) -> Result<I, Status> + Send + Sync + 'static,
     ) -> Self {
@@ -255,7 +256,7 @@ impl ServerBuilder {
     /// ```
     pub fn identify<I, F>(mut self, verify: impl Fn(Bytes, Peer) -> F + Send + Sync + 'static) -> Self
     where
-        I: Send + Sync + 'static,
+        I: PartialEq + Send + Sync + 'static,
         F: Future<Output = Result<I, Status>> + Send + 'static,
     {
         if self.inner.authenticator.is_some() {
@@ -263,6 +264,7 @@ impl ServerBuilder {
                 "a server has one authenticator: join the checks of `authenticate` and `identify` in one function";
             self.failed.get_or_insert(invalid(text));
         }
+        self.inner.is_same_identity = Some(|one, other| one.downcast_ref::<I>() == other.downcast_ref::<I>());
         self.inner.authenticator = Some(Arc::new(move |credentials, peer| {
             let verdict = verify(credentials, peer);
             Box::pin(async move { Ok(Arc::new(verdict.await?) as Identity) })
@@ -276,6 +278,10 @@ impl ServerBuilder {
     /// A refusal ends the connection. New calls do not run: ucrpc's clients repeat them on a new connection, where they show their
     /// current credentials. Running calls and open streams get the server's [`grace`](Self::grace) period. An authenticator that
     /// cannot decide changes nothing, and the identity that it returns replaces the former one.
+    ///
+    /// If the client has [renewed its credentials](crate::Channel::set_credentials), the server tries the new ones first. They take the
+    /// place of the former ones if their identity is equal. So let `==` compare who the client is and what it may do, but not when its
+    /// token expires.
     pub fn reauthenticate(mut self, every: impl Into<Option<Duration>>) -> Self {
         self.inner.rechecks.every = every.into();
         self

@@ -128,6 +128,7 @@ impl Register for Replica {
     }
 }
 
+#[derive(PartialEq)]
 enum Role {
     Replica,
     Client,

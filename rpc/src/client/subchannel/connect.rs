@@ -8,6 +8,7 @@
 //! While a byte stream keeps a channel on its connection, the dialler holds the faster one as a spare.
 //!
 //! If a stream is the first to ask, the faster connection is dialled at once, and the one over TCP only if a call runs short of time.
+//! The same holds for the successor of a healthy connection over UCX.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -42,12 +43,17 @@ impl Connector for Arc<ChannelInner> {
         let mut core = subchannel.lock();
         core.reconnect.note_dial(&self.backoff, now);
         core.retry.adopt(Route::default());
-        let tcp_first = !(for_stream || self.expects_streams) || core.retry.may_avoid(now);
+        let left_on = core.left_on.take();
+        let tcp_first = !(for_stream || self.expects_streams || left_on.is_some()) || core.retry.may_avoid(now);
         drop(core);
 
         let (config, buffers) = self.new_config(subchannel, tcp_first);
-        let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
-        self.start_dialler(subchannel, Dial { connection, buffers }, tcp_first);
+        let address = &subchannel.endpoint.address;
+        let connecting = match left_on {
+            Some(dispatcher) => dispatcher.connect(address, config),
+            None => self.place.connect(address, config),
+        };
+        self.start_dialler(subchannel, Dial { connection: connecting.into_connection(), buffers }, tcp_first);
     }
 
     fn waits_for_ready(&self) -> bool {

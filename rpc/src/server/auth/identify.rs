@@ -35,21 +35,32 @@ impl ServerInner {
         peer: &Peer,
         on: &Dispatcher,
     ) -> Result<Identity, Status> {
+        let found = self.ask(credentials, peer, on).await;
+        found
+            .inspect(|identity| self.name_client(peer.connection_id(), identity))
+            .map_err(|status| self.refusal(status))
+    }
+
+    /// Returns the identity that `credentials` prove, if it equals the one that `peer` has.
+    pub(super) async fn confirm(&self, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Option<Identity> {
+        let (is_same, known) = self.is_same_identity.zip(peer.any_identity())?;
+        let found = self.ask(credentials, peer, on).await.ok()?;
+        panics::guard(self, || is_same(known, &found)).ok()?.then_some(found)
+    }
+
+    async fn ask(&self, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Result<Identity, Status> {
         let verify = self.authenticator.as_ref().expect("only a server with an authenticator asks it");
         let mut asking = Asking { server: self, verdict: None };
         let verdict = poll_fn(|cx| {
             let (_runtime, ask) = (self.handlers.enter(), || verify(credentials.clone(), peer.clone()));
             panics::guard(self, || asking.verdict.get_or_insert_with(ask).as_mut().poll(cx))?
         });
-        let found = match until(on, Some(Instant::now() + TIMEOUT), verdict).await {
+        match until(on, Some(Instant::now() + TIMEOUT), verdict).await {
             Some(Ok(identity)) => Ok(identity),
             Some(Err(status)) if is_undecided(status.code()) => Err(undecided(status.message())),
             Some(Err(status)) => Err(refused(&status)),
             None => Err(undecided(&format!("its authenticator gave no answer in {TIMEOUT:?}"))),
-        };
-        found
-            .inspect(|identity| self.name_client(peer.connection_id(), identity))
-            .map_err(|status| self.refusal(status))
+        }
     }
 }
 

@@ -1,4 +1,7 @@
 //! Checks a connection's credentials and certificate again and again, because both can expire or be revoked while it is open.
+//!
+//! A client may send newer credentials, which replace the former ones at the next check if they prove the same identity. Otherwise a
+//! guest's token would keep the streams of a revoked administrator alive.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,12 +17,15 @@ use crate::server::age::jittered;
 use crate::server::shared::ServerInner;
 use crate::{Code, Status};
 
-type Asking = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
+/// Returns the credentials that the authenticator has accepted, and their identity.
+type Asking = Pin<Box<dyn Future<Output = Result<(Bytes, Identity), Status>> + Send>>;
 
 /// The checks of one connection.
 pub(in crate::server) struct Recheck {
     /// What the authenticator has accepted.
     pub(in crate::server) credentials: Option<Bytes>,
+    /// The last credentials that the client has sent to replace those.
+    renewal: Option<Bytes>,
     due: Option<Instant>,
     alarm: Alarm,
     asking: Option<Asking>,
@@ -32,11 +38,17 @@ impl Recheck {
         let every = server.rechecks.every.filter(|_| server.authenticator.is_some() || peer.certificate().is_some())?;
         Some(Box::new(Self {
             credentials: None,
+            renewal: None,
             due: jittered(every),
             alarm: Alarm::default(),
             asking: None,
             dispatcher,
         }))
+    }
+
+    /// Keeps new credentials for the next check. So a client can try only one token in each period, however many it sends.
+    pub(in crate::server) fn renew(&mut self, credentials: &[u8]) {
+        self.renewal = Some(Bytes::copy_from_slice(credentials));
     }
 
     /// Ready with the client's new identity, or with the reason why it is refused now.
@@ -50,8 +62,13 @@ impl Recheck {
             if let Some(asking) = &mut self.asking {
                 let verdict = ready!(asking.as_mut().poll(cx));
                 self.asking = None;
-                if !verdict.as_ref().is_err_and(|status| status.code() != Code::ERPCAUTH) {
-                    return Poll::Ready(verdict);
+                match verdict {
+                    Ok((credentials, identity)) => {
+                        self.credentials = Some(credentials);
+                        return Poll::Ready(Ok(identity));
+                    }
+                    Err(status) if status.code() == Code::ERPCAUTH => return Poll::Ready(Err(status)),
+                    Err(_) => {}
                 }
             }
             ready!(self.alarm.poll(&self.dispatcher, self.due, cx));
@@ -65,7 +82,17 @@ impl Recheck {
                 let server = server.clone();
                 let peer = peer.clone();
                 let on = self.dispatcher.clone();
-                Box::pin(async move { server.identify(credentials, &peer, &on).await })
+                let renewal = self.renewal.clone().filter(|renewal| *renewal != credentials);
+                Box::pin(async move {
+                    // The former credentials alone decide after any failure of the renewal. A client could choose one on which the
+                    // authenticator never decides.
+                    if let Some(renewal) = renewal
+                        && let Some(identity) = server.confirm(renewal.clone(), &peer, &on).await
+                    {
+                        return Ok((renewal, identity));
+                    }
+                    server.identify(credentials.clone(), &peer, &on).await.map(|identity| (credentials, identity))
+                })
             });
         }
     }
