@@ -138,6 +138,14 @@ impl Channel {
         self.inner.set_credentials(Bytes::copy_from_slice(credentials));
     }
 
+    fn is_busy(&self) -> bool {
+        self.inner.is_busy()
+    }
+
+    fn renew_running_calls(&self, credentials: &[u8]) {
+        self.inner.renew_running_calls(&Bytes::copy_from_slice(credentials));
+    }
+
     /// The fields of `ChannelStats` in `_client/_stats.py`, with their names.
     fn stats(&self) -> [(&'static str, u64); 8] {
         let stats = self.inner.stats();

@@ -27,6 +27,7 @@ from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response
 from ._channel_options import ChannelOptions, ChannelSettings
 from ._hooks import Hooks
+from ._renewal import keep_renewing
 from ._stats import ChannelStats
 
 T = TypeVar("T")
@@ -75,7 +76,17 @@ class Caller:
         # Other threads have run meanwhile. They must all get the same channel, which keeps the order of their calls.
         if self._native is None and not self._is_closed:
             self._native = made
+            if self._hooks is not None and self._hooks.token is not None:
+                keep_renewing(self._renew_running_calls)
         return self._reopen()
+
+    def _renew_running_calls(self) -> bool:
+        """Returns false once the channel is closed."""
+        if (channel := self._native) is None or self._hooks is None:
+            return False
+        if channel.is_busy() and (token := self._hooks.credentials()) is not None:
+            channel.renew_running_calls(token)
+        return True
 
     def _connected(self) -> _native.Op:
         channel = self._native or self._reopen()

@@ -20,7 +20,8 @@ class ChannelOptions(TypedDict, total=False):
 
     `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
       `trust_network`. A function is called before each call, on the caller's thread, so it should return a cached
-      token. When the token changes, later calls use new connections, while running ones end on the old ones.
+      token. A background thread also calls it each second while calls run or streams are open. When the token changes,
+      later calls use new connections, and running ones outlive the former token if both prove the same identity.
 
     `metadata`: Sent with every call. A call's own entries replace those with the same key.
 
