@@ -11,6 +11,7 @@ from ._client._interceptors import ClientCall
 from ._client._stats import ChannelStats
 from ._codec._method import Method
 from ._codec._stream_items import Attached
+from ._core import _nixl
 from ._core._errors import (
     Aborted,
     AlreadyExists,
@@ -100,3 +101,4 @@ for _exported in map(globals().get, __all__):
 Channel.__module__ = AsyncChannel.__module__ = "ucrpc"
 
 _fork.prepare()
+_nixl.offer_ucx()

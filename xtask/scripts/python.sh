@@ -14,6 +14,8 @@
 # python.sh devices [ARGUMENT...]: runs the tests of tensors on a device there.
 # python.sh sharded [ARGUMENT...]: runs the tests of python/examples/sharded there.
 # python.sh dataloader [ARGUMENT...]: runs the programs of docs/dataloader.md there. It needs the example `files`, and a card.
+# python.sh nixl-build: after build, installs that wheel and NIXL's in python/target/nixl.
+# python.sh nixl [ARGUMENT...]: runs ucrpc and NIXL in one process there. It needs a card, and conda-forge's UCX 1.22.
 # python.sh cuda-torch: after build, installs that wheel in python/target/cuda/VERSION with torch's builds for CUDA, and with
 #   the stand-in of python/tests/cudart in place of NVIDIA's libraries. CUDA_TORCHES names other versions. Each takes 1.5 GB.
 # python.sh cuda [ARGUMENT...]: runs the tests of devices and of the example there.
@@ -129,6 +131,17 @@ dataloader)
     cd tests
     exec "$out/torch/bin/python" -m pytest --quiet dataloader_page.py "$@"
     ;;
+nixl-build)
+    python3 -m venv --clear --without-pip "$out/nixl"
+    install_there() { "$bin/pip" --python "$out/nixl/bin/python" install --quiet --disable-pip-version-check --no-compile "$@"; }
+    install_there --constraint tests/requirements.txt "$out"/dist/*.whl pytest
+    libraries=$(sh ../xtask/scripts/nixl.sh)
+    install_there --no-deps "$libraries"/../wheels/*.whl
+    ;;
+nixl)
+    cd tests
+    SYSTEM_UCX=$(realpath ../../target/tools/ucx-1.22/lib) exec "$out/nixl/bin/python" -m pytest --quiet --noconftest beside_nixl.py "$@"
+    ;;
 cuda-torch)
     for version in $cuda_torches; do
         install_cuda_torch "$version"
@@ -158,7 +171,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, nixl-build, nixl, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

@@ -315,12 +315,13 @@ const PRODUCTS: &[Step] = &[
     },
     Step {
         name: "python",
-        about: "the Python package: lints, types, and pytest with Rust peers, the newest Python, uvloop and a simulated GPU; the long form adds fuzzing and models",
-        needs: &[UCX, VENV, NEWEST_PYTHON, CURL, ETCD, TORCH, CXX, VERBS_UCX, VERBS_HEADERS],
+        about: "the Python package: lints, types, and pytest with Rust peers, the newest Python, uvloop, a simulated GPU and NIXL; the long form adds fuzzing and models",
+        needs: &[UCX, VENV, PIP, NEWEST_PYTHON, CURL, ETCD, TORCH, CXX, VERBS_UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",
             "sh xtask/scripts/python.sh newest-build",
+            "sh xtask/scripts/python.sh nixl-build",
             "sh xtask/scripts/python.sh torch",
         ],
         lines: &[
@@ -328,6 +329,7 @@ const PRODUCTS: &[Step] = &[
             "sh xtask/scripts/python.sh newest",
             "sh xtask/scripts/python.sh uvloop",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh devices",
+            "cargo xtask card --connectx prlimit --memlock=1073741824 sh xtask/scripts/python.sh nixl",
             "sh xtask/scripts/python.sh sharded",
             "cargo build --workspace --example files",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh dataloader",
