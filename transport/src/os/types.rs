@@ -58,3 +58,14 @@ pub struct FileEvent {
     /// Events were lost.
     pub is_overflow: bool,
 }
+
+/// Whether a file system can answer from memory without the risk of a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskKind {
+    /// It has no disk.
+    Memory,
+    /// Opening a cached path and reading an open file's status never wait.
+    Local,
+    /// Any call may wait, for example for a server.
+    Other,
+}
