@@ -9,13 +9,12 @@
 
 use std::{
     error::Error,
-    fs::File,
     ops::Bound::{Excluded, Included, Unbounded},
     path::{Component, Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use ucrpc::{CallContext, FileRange, Server, Status, Streaming};
+use ucrpc::{CallContext, FileRange, FileTarget, Server, Status, Streaming};
 
 #[allow(unreachable_pub, reason = "generated code is public")]
 pub(crate) mod api {
@@ -30,23 +29,22 @@ use api::{
 struct Folder(PathBuf);
 
 impl Folder {
-    /// A missing file gives the caller `NotFound`.
-    async fn open(&self, name: &str) -> Result<tokio::fs::File, Status> {
+    fn path(&self, name: &str) -> Result<PathBuf, Status> {
         if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Status::invalid_argument("the name must be a path below the folder"));
         }
-        Ok(tokio::fs::File::open(self.0.join(name)).await?)
+        Ok(self.0.join(name))
     }
 
+    /// A missing file gives the caller `NotFound`.
     async fn range(&self, Range { name, start, end }: Range) -> Result<FileRange, Status> {
-        let file = self.open(&name).await?.into_std().await;
-        Ok(FileRange::new(file, (Included(start), end.map_or(Unbounded, Excluded))))
+        Ok(FileRange::open(self.path(&name)?, (Included(start), end.map_or(Unbounded, Excluded))).await?)
     }
 }
 
 impl Files for Folder {
     async fn stat(&self, _: &mut CallContext, Name { name }: Name) -> Result<Size, Status> {
-        Ok(Size { bytes: self.open(&name).await?.metadata().await?.len() })
+        Ok(Size { bytes: tokio::fs::metadata(self.path(&name)?).await?.len() })
     }
 
     async fn read(&self, cx: &mut CallContext, range: Range) -> Result<Block, Status> {
@@ -75,7 +73,8 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
             files.caller().connected().await?;
             let blocks = files.download(Range { name: name.into(), ..Range::default() }).await?;
             let transport = blocks.response().map_or("", |response| response.stats.transport);
-            let bytes = blocks.write_to(&File::create_new(copy)?, 0).await?;
+            // The copy appears under its name only when all of it is on the disk.
+            let bytes = blocks.save_to(FileTarget::replace(copy).await?).await?;
             println!(
                 "{bytes} bytes over {transport}, {:.0} MB/s",
                 bytes as f64 / started.elapsed().as_secs_f64() / 1e6

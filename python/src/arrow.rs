@@ -197,6 +197,12 @@ fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
     Ok(first.filter(|_| messages == 2))
 }
 
+/// Returns true if `bytes` are exactly one stream, from its schema to the mark of its end.
+pub(crate) fn is_whole_stream(bytes: &[u8]) -> bool {
+    let before_end = bytes.strip_suffix(&[0; 4]).and_then(|rest| rest.strip_suffix(&CONTINUATION));
+    before_end.is_some_and(|messages| !messages.is_empty() && check_stream(messages).is_ok())
+}
+
 /// Raises `ValueError` with the reason unless pyarrow may read these bytes. Returns the message of their schema if that has at most
 /// `max_schema` bytes, and one message follows it.
 #[pyfunction]

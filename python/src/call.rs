@@ -16,7 +16,7 @@ use ucrpc::{
 use crate::{
     cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
-    file::{OpenFile, Target},
+    file::{OpenFile, OpenTarget, Target, typed_values},
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
@@ -41,7 +41,7 @@ pub(crate) struct Options<'py> {
     /// The file whose range is the request's attachment.
     source_file: Option<OpenFile>,
     /// The file that receives the response's attachment.
-    target_file: Option<OpenFile>,
+    target_file: Option<Bound<'py, OpenTarget>>,
     /// The id of the claim on the memory of `into`.
     pub(crate) claim: Option<u64>,
 }
@@ -144,7 +144,7 @@ impl<Req, Resp> Prepared<Req, Resp> {
         }
         self.has_arrays = options.source_file.is_some() || options.target_file.is_some();
         self.source_file = options.source_file.map(Box::new);
-        self.target_file = options.target_file.map(|file| Box::new(file.into_target()));
+        self.target_file = options.target_file.map(|file| file.get().take()).transpose()?.map(Box::new);
 
         let pieces = export::pieces(&options.send)?;
         if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {
@@ -208,7 +208,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         T: Send + 'static,
         Rest: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        let Self { mut call, inherited, trace, mut loans, source_file, target_file, server, has_arrays } = self;
+        let Self { mut call, inherited, trace, mut loans, source_file, mut target_file, server, has_arrays } = self;
         let start = move |call: Call<Channel, Req, Resp>| {
             inherited.enter(|| match trace {
                 Some(metadata) => in_trace_of(&metadata, || call.into_future()),
@@ -224,6 +224,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
         }
         let cancellation = Cancellation::default();
         let signal = cancellation.clone();
+        let afterwards = target_file.as_mut().and_then(|target| target.afterwards.take());
         let work = async move {
             let received = signal.guard(async {
                 let receiving = pin!(async {
@@ -241,13 +242,17 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
 
             let mut received = received?;
             if let Some(file) = target_file {
+                if received.metadata.get(layout::KEY).is_some() {
+                    return Err(typed_values());
+                }
                 // A cancellation waits for this write, so that the file is the caller's again when the call has raised.
                 let mut block = Some(Ok(mem::take(&mut received.attachment)));
-                received.landed = Box::pin(file.write(move |_| Poll::Ready(block.take()))).await? as usize;
+                received.landed =
+                    Box::pin(file.write(signal, None, move |_| Poll::Ready(block.take()))).await? as usize;
             }
             Ok(received)
         };
-        Op::new(work).cancelled_by(cancellation)
+        Op::new(work).cancelled_by(cancellation).followed_by(afterwards)
     }
 }
 

@@ -13,7 +13,7 @@ use ucrpc::{
     raw::wire::{MessageBuf, Segments},
 };
 
-use crate::{file::OpenFile, item::Item, lock::lock};
+use crate::{item::Item, lock::lock};
 
 pub(crate) enum Body {
     One(MessageBuf),
@@ -24,8 +24,6 @@ pub(crate) enum Body {
 pub(crate) struct Extras {
     pub(crate) metadata: Metadata,
     pub(crate) attachment: Segments,
-    /// If this is set, its range is the attachment.
-    pub(crate) file: Option<Box<OpenFile>>,
 }
 
 pub(crate) type Answer = Result<(Body, Option<Extras>), Status>;

@@ -1,91 +1,197 @@
-//! A range of an open file, which ucrpc's file threads read and write.
+//! Opens the files that a `File` of `_core/_file.py` names, for the core's reads and writes.
 
 use std::{
-    fs::{self, File},
-    ops::Bound,
-    os::fd::{AsRawFd, RawFd},
-    path::PathBuf,
+    fs::File,
+    ops::Bound::{Excluded, Included, Unbounded},
+    os::{
+        fd::RawFd,
+        unix::fs::{FileTypeExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
     pin::Pin,
-    process,
     sync::{Arc, Mutex},
     task::{Context, Poll},
 };
 
 use futures_core::Stream;
-use pyo3::prelude::*;
-use ucrpc::{Bytes, FileRange, Status, Streaming, raw::__private::on_file_thread};
-
-use crate::{
-    lock::lock,
-    memory::{buffer::Buffer, descriptor::duplicate},
-    op::Op,
+use pyo3::{exceptions::PyOSError, prelude::*};
+use ucrpc::{
+    Bytes, FileRange, FileTarget, Peer, Status, Streaming,
+    raw::__private::files::{self as files, CallCheck, Refusal, SharedFile},
 };
 
-/// The native form of `File` in `_core/_file.py`. It has a descriptor of its own.
+use crate::{
+    errors::invalid,
+    lock::lock,
+    memory::{
+        buffer::Buffer,
+        descriptor::{Borrowed, flags_of},
+    },
+    op::{Cancellation, Op},
+};
+
+/// A file that the program has opened.
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Descriptor {
+    file: SharedFile,
+    /// The device and the inode, if the descriptor is still the program's own.
+    borrowed: Option<(u64, u64)>,
+}
+
+fn identity(file: &File) -> Option<(u64, u64)> {
+    file.metadata().ok().map(|it| (it.dev(), it.ino()))
+}
+
+#[pymethods]
+impl Descriptor {
+    /// Takes a duplicate, unless closing that would release a lock of this process.
+    #[new]
+    fn new(py: Python<'_>, descriptor: RawFd) -> PyResult<Self> {
+        py.detach(|| {
+            let file = SharedFile(Arc::new(Borrowed::new(descriptor)?));
+            Ok(match files::holds_record_lock(&*file) {
+                true => Self { borrowed: identity(&file), file },
+                false => Self { file: SharedFile(Arc::new(file.try_clone()?)), borrowed: None },
+            })
+        })
+    }
+}
+
+impl Descriptor {
+    /// Returns the file and its flags.
+    fn get(&self) -> PyResult<(SharedFile, libc::c_int)> {
+        if self.borrowed.is_some() && self.borrowed != identity(&self.file) {
+            return Err(invalid(
+                "the file is closed: a File does not duplicate one that has a lock, so keep that open",
+            ));
+        }
+        Ok((self.file.clone(), flags_of(&*self.file)?))
+    }
+}
+
+#[derive(FromPyObject)]
+enum Named {
+    Open(Py<Descriptor>),
+    Path(PathBuf),
+}
+
+/// An `OSError` as `open` would raise it.
+fn refused(Refusal { error, reason }: Refusal, path: &Path) -> PyErr {
+    let number = error.raw_os_error().unwrap_or(libc::EINVAL);
+    let text = reason.unwrap_or_else(|| error.to_string().replace(&format!(" (os error {number})"), ""));
+    PyOSError::new_err((number, text, path.as_os_str().to_owned()))
+}
+
+/// A range that is ready to be read.
 #[pyclass(frozen, from_py_object, module = "ucrpc._native")]
 #[derive(Clone, Debug)]
-pub(crate) struct OpenFile {
-    file: Arc<File>,
-    offset: u64,
-    /// `None` reads to the file's end, and writes without a limit.
-    length: Option<u64>,
-    /// Set until the write begins, if the file is a temporary one.
-    replacement: Arc<Mutex<Option<Replacement>>>,
-}
-
-/// A temporary file that takes the place of another when it is complete. So readers never see a part of it, and a write that has failed
-/// or was cancelled cannot reach the result of its retry. Dropping this removes the file.
-#[derive(Debug)]
-struct Replacement {
-    temporary: PathBuf,
-    target: PathBuf,
-    process: u32,
-}
-
-impl Replacement {
-    fn complete(self) -> Result<(), Status> {
-        let failed = |error| Status::internal(format!("cannot replace the file: {error}"));
-        fs::rename(&self.temporary, &self.target).map_err(failed)
-    }
-}
-
-impl Drop for Replacement {
-    fn drop(&mut self) {
-        if self.process == process::id() {
-            // After the rename, nothing has this name.
-            _ = fs::remove_file(&self.temporary);
-        }
-    }
-}
-
-/// A file for one write. Unlike an `OpenFile`, no traceback can keep it.
-pub(crate) struct Target {
-    range: OpenFile,
-    replacement: Option<Replacement>,
-}
+pub(crate) struct OpenFile(FileRange);
 
 impl OpenFile {
     pub(crate) fn range(&self) -> FileRange {
-        let end = self.length.map_or(Bound::Unbounded, |length| Bound::Excluded(self.offset.saturating_add(length)));
-        FileRange::new(self.file.clone(), (Bound::Included(self.offset), end))
+        self.0.clone()
     }
 
-    pub(crate) fn into_target(self) -> Target {
-        let replacement = lock(&self.replacement).take();
-        Target { range: self, replacement }
+    /// Reads the range as one block, which must fit into a response to `peer`. A cached range has been read when this returns.
+    pub(crate) fn snapshot(&self, py: Python<'_>, peer: Option<&Peer>) -> Op {
+        let reading = py.detach(|| files::snapshot(&self.0, peer));
+        Op::new(async { reading.await.map(Buffer::of_attachment) })
+    }
+}
+
+#[pymethods]
+impl OpenFile {
+    #[new]
+    fn new(py: Python<'_>, file: Named, offset: u64, length: Option<u64>, allows_changes: bool) -> PyResult<Self> {
+        py.detach(|| {
+            let (file, flags) = match &file {
+                Named::Open(descriptor) => descriptor.get().get()?,
+                Named::Path(path) => {
+                    (SharedFile(Arc::new(files::open_now(path).map_err(|it| refused(it, path))?)), libc::O_RDONLY)
+                }
+            };
+            if flags & libc::O_ACCMODE == libc::O_WRONLY {
+                return Err(invalid(r#"the file is not open for reading: use the mode "rb" or "r+b""#));
+            }
+            let kind = file.metadata()?.file_type();
+            if !(kind.is_file() || (length.is_some() && (kind.is_block_device() || kind.is_char_device()))) {
+                return Err(invalid("only a regular file can be sent, or a device with a length"));
+            }
+            let end = length.map_or(Unbounded, |length| Excluded(offset.saturating_add(length)));
+            let range = files::range_of(file, (Included(offset), end));
+            Ok(Self(if allows_changes { range.allow_changes() } else { range }))
+        })
+    }
+
+    /// Reads the range as one block. The operation gives `None` if that is empty.
+    fn read(&self, py: Python<'_>) -> Op {
+        self.snapshot(py, None)
+    }
+}
+
+/// A file that is ready for one write. The write takes it, so that no traceback can keep it open.
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct OpenTarget(Mutex<Option<Target>>);
+
+pub(crate) struct Target {
+    file: FileTarget,
+    /// The most bytes to write.
+    length: u64,
+    /// What to call when the write has ended.
+    pub(crate) afterwards: Option<Py<PyAny>>,
+}
+
+#[pymethods]
+impl OpenTarget {
+    #[new]
+    fn new(
+        py: Python<'_>,
+        file: Named,
+        offset: Option<u64>,
+        length: Option<u64>,
+        syncs: Option<bool>,
+        afterwards: Option<Py<PyAny>>,
+    ) -> PyResult<Self> {
+        let mut file = py.detach(|| match (&file, offset, length) {
+            (Named::Path(path), None, None) => files::replace_now(path).map_err(|it| refused(it, path)),
+            (Named::Path(path), ..) => files::open_range_now(path, offset.unwrap_or(0)).map_err(|it| refused(it, path)),
+            (Named::Open(descriptor), ..) => match descriptor.get().get()? {
+                (_, flags) if flags & libc::O_ACCMODE == libc::O_RDONLY => {
+                    Err(invalid(r#"the file is not open for writing: use the mode "wb" or "r+b""#))
+                }
+                (_, flags) if flags & libc::O_APPEND != 0 && offset.is_some() => Err(invalid(
+                    r#"a file that appends would ignore the offset: leave that out, or use the mode "r+b""#,
+                )),
+                (file, _) => Ok(files::target_of(file, offset)),
+            },
+        })?;
+        if let Some(syncs) = syncs {
+            file = file.sync(syncs);
+        }
+        Ok(Self(Mutex::new(Some(Target { file, length: length.unwrap_or(u64::MAX), afterwards }))))
+    }
+}
+
+impl OpenTarget {
+    pub(crate) fn take(&self) -> PyResult<Target> {
+        lock(&self.0).take().ok_or_else(|| invalid("the File has been written already"))
     }
 }
 
 impl Target {
-    /// Writes the blocks that `next` yields, and returns the number of their bytes.
+    /// Writes the blocks that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
+    /// requests these are, it only waits for the system call that has begun.
     pub(crate) async fn write(
         self,
+        cancellation: Cancellation,
+        call: Option<CallCheck>,
         mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> + Send + Unpin + 'static,
     ) -> Result<u64, Status> {
-        let Self { range, replacement } = self;
-        let length = range.length.unwrap_or(u64::MAX);
+        let Self { file, length, .. } = self;
+        let signal = cancellation.clone();
         let mut room = length;
         let blocks = PollFn(move |cx: &mut Context<'_>| {
+            signal.check()?;
             let fit = |block: Bytes| {
                 let too_long =
                     || Status::out_of_range(format!("more than the File's length of {length} bytes has arrived"));
@@ -95,34 +201,17 @@ impl Target {
             next(cx).map(|block| block.map(|block| block.and_then(fit)))
         });
 
-        let written = Streaming::new(blocks).attach().write_to(&range.file, range.offset).await?;
-        if let Some(replacement) = replacement {
-            // Freeing a large file's blocks takes long.
-            on_file_thread(move || replacement.complete()).await?;
-        }
-        Ok(written)
+        let file = files::checked_by(file, Arc::new(move || cancellation.check()));
+        Streaming::new(blocks).attach().save_to(call.into_iter().fold(file, files::checked_by)).await
     }
 }
 
-#[pymethods]
-impl OpenFile {
-    /// `rename` has the path of the file itself, and the path that it gets after a successful write.
-    #[new]
-    fn new(descriptor: RawFd, offset: u64, length: Option<u64>, rename: Option<(PathBuf, PathBuf)>) -> PyResult<Self> {
-        let replacement = rename.map(|(temporary, target)| Replacement { temporary, target, process: process::id() });
-        let file = Arc::new(duplicate(descriptor)?.into());
-        Ok(Self { file, offset, length, replacement: Arc::new(Mutex::new(replacement)) })
-    }
-
-    fn fileno(&self) -> RawFd {
-        self.file.as_raw_fd()
-    }
-
-    /// Reads the range as one block. The operation gives `None` if that is empty.
-    fn read(&self) -> Op {
-        let range = self.range();
-        Op::new(async { range.read().await.map(Buffer::of_attachment) })
-    }
+/// The error for typed values that have arrived where a file was expected.
+pub(crate) fn typed_values() -> Status {
+    Status::failed_precondition(
+        "the sender has sent values, such as bytes, arrays or Arrow's data, and a File takes only the bytes of a file: \
+         receive the values and write them yourself, or let the sender attach a File",
+    )
 }
 
 struct PollFn<F>(F);

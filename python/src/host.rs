@@ -190,7 +190,7 @@ impl Host {
         arrays: Vec<Bound<'_, PyAny>>,
     ) -> PyResult<()> {
         let loan = SendLoan::new(pieces(&arrays)?);
-        let extras = Extras { metadata: to_metadata(&metadata)?, attachment: (&loan).into(), file: None };
+        let extras = Extras { metadata: to_metadata(&metadata)?, attachment: (&loan).into() };
         let until = Instant::now() + Duration::from_secs_f64(extras.attachment.len() as f64 / LENT_BYTES_PER_SECOND);
         request.reply_with(message, extras);
 

@@ -157,3 +157,11 @@ pub(crate) fn unpack<'py>(
     let mut rest = &attachment[..];
     new_arrays(&forms, |target| Ok(rest.read_exact(target)?)).map(Some)
 }
+
+/// Returns true for a typed item whose arrays are its attachment. It has a line of JSON, and one that describes Arrow's data.
+pub(crate) fn has_attached_arrays(item: &[u8]) -> bool {
+    let mut lines = item.split(|byte| *byte == b'\n').skip(1);
+    let describes_arrow =
+        |line: &[u8]| line.starts_with(b"[") && str::from_utf8(line).is_ok_and(|it| it.contains(ARROW));
+    lines.next().is_some_and(describes_arrow) && lines.eq([b""])
+}

@@ -93,6 +93,23 @@ impl Op {
         Self { cancellation: Some(cancellation), ..self }
     }
 
+    /// Calls `afterwards` before Python gets the result or the exception. Its own exception is dropped.
+    pub(crate) fn followed_by(self, afterwards: Option<Py<PyAny>>) -> Self {
+        let Some(afterwards) = afterwards else { return self };
+        let mut state = lock(&self.state);
+        if let State::Running(work) = std::mem::replace(&mut *state, State::Gone) {
+            *state = State::Running(Box::pin(async {
+                let outcome = work.await;
+                Box::new(move |py: Python<'_>| {
+                    _ = crate::callback::call(afterwards.bind(py), ());
+                    outcome(py)
+                }) as Outcome
+            }));
+        }
+        drop(state);
+        self
+    }
+
     pub(crate) fn poll(&self, waker: &Waker) -> Poll<()> {
         let mut state = lock(&self.state);
         if let State::Running(work) = &mut *state {

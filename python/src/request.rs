@@ -27,6 +27,7 @@ use crate::{
     layout::{self, Packed},
     lock::lock,
     memory::{buffer::Buffer, export::pieces},
+    op::Op,
     own_calls,
     stream::Receiver,
 };
@@ -37,8 +38,8 @@ const SOCKET_BUFFER: usize = 4 << 20;
 /// No claim has this id.
 const NO_CLAIM: u64 = u64::MAX;
 
-/// The metadata of a response, its arrays, which must never change again, and the file to attach instead.
-type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>, Option<OpenFile>)>;
+/// The metadata of a response, and its arrays, which must never change again.
+type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
 
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Request {
@@ -122,9 +123,8 @@ impl Request {
     }
 
     fn respond(&self, body: Body, parts: Parts<'_>) -> PyResult<()> {
-        let extras = parts.map(|(entries, arrays, file)| {
-            let file = file.map(Box::new);
-            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into(), file })
+        let extras = parts.map(|(entries, arrays)| {
+            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into() })
         });
         self.exchange.answer(Ok((body, extras.transpose()?)));
         Ok(())
@@ -251,6 +251,11 @@ impl Request {
         self.batches.clone().map(Batches::new)
     }
 
+    /// Reads a range for the response. The operation gives `None` if that is empty.
+    fn read_file(&self, py: Python<'_>, file: &OpenFile) -> Op {
+        file.snapshot(py, Some(&self.peer))
+    }
+
     /// Takes the client's stream, if the method has one.
     fn take_messages(&self) -> Option<Receiver> {
         lock(&self.messages).take().map(Receiver::new)
@@ -264,7 +269,7 @@ impl Request {
     fn reply_packed(&self, message: &[u8], arrays: &Packed) -> PyResult<()> {
         let mut metadata = Metadata::new();
         metadata.append(layout::KEY, arrays.description.clone()).map_err(invalid)?;
-        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into(), file: None });
+        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into() });
         Ok(())
     }
 

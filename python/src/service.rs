@@ -81,15 +81,11 @@ impl Service for PythonService {
 }
 
 /// Puts what travels with the response into the context.
-async fn unpack(answer: Answer, context: &mut CallContext) -> Result<Body, Status> {
+fn unpack(answer: Answer, context: &mut CallContext) -> Result<Body, Status> {
     let (body, extras) = answer?;
     if let Some(extras) = extras {
         context.response.metadata = extras.metadata;
-        match extras.file {
-            // Without the box, the future of every call would have room for this one.
-            Some(file) => Box::pin(context.attach_file(file.range())).await?,
-            None => context.set_attachment(extras.attachment),
-        }
+        context.set_attachment(extras.attachment);
     }
     Ok(body)
 }
@@ -98,7 +94,7 @@ async fn serve(queue: Arc<Queue>, arrival: Arrival, context: &mut CallContext) -
     let pending = queue.push(|id, exchange| Request::of_call(id, arrival, context, exchange));
     let answer = pending.answer().await;
     pending.complete();
-    match unpack(answer, context).await? {
+    match unpack(answer, context)? {
         Body::One(message) => Ok(message),
         Body::Many(_) => Err(Status::internal("the method has answered with a stream, and is not declared so")),
     }
@@ -115,7 +111,7 @@ async fn serve_stream(
     arrival.batches = batches_of_served(&stream);
     let pending = queue.push(|id, exchange| Request::of_call(id, arrival, context, exchange));
     let answer = stream.run(pending.answer()).await?;
-    let last = match unpack(answer, context).await? {
+    let last = match unpack(answer, context)? {
         Body::One(message) => stream.reply(&RawMessage(message.freeze()))?,
         Body::Many(messages) => stream.send(context, messages).await?,
     };

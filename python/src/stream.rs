@@ -15,6 +15,7 @@ use pyo3::{
 use ucrpc::{
     Bytes, Code, Status, Streaming,
     raw::{
+        __private::files::{CallCheck, call_of},
         __private::{batches_of_call, expand, poll_attached, unattached_message},
         wire::Segments,
     },
@@ -22,11 +23,13 @@ use ucrpc::{
 };
 
 use crate::{
+    arrow,
     batches::Batches,
     cancel_scope::{Watch, cancelled},
     errors::to_exception,
-    file::OpenFile,
+    file::{OpenTarget, typed_values},
     item::Item,
+    layout,
     lock::lock,
     memory::export::Writable,
     op::{Cancellation, Op},
@@ -89,9 +92,28 @@ impl Reading {
         ready!(self.poll_ready(cx));
         Poll::Ready(match self.next.take() {
             Some(Ok(item)) if item.attachment.is_empty() && !item.pieces.is_empty() => Some(Err(unattached_message())),
+            Some(Ok(item)) if layout::has_attached_arrays(&item.pieces.clone().into_bytes()) => {
+                Some(Err(typed_values()))
+            }
             Some(item) => Some(item.map(|item| item.attachment.into_bytes())),
             None => self.is_cut.then(|| Err(Status::cancelled("the stream was closed before its end"))),
         })
+    }
+}
+
+/// Finds Arrow's batches among the blocks of a file. Each travels as a whole stream of the IPC format, and only that tells it from a block.
+/// One such stream is a valid file, but pyarrow would read only the first of several.
+#[derive(Default)]
+struct Blocks {
+    count: u64,
+    has_batch: bool,
+}
+
+impl Blocks {
+    fn check(&mut self, block: Bytes) -> Result<Bytes, Status> {
+        self.count += u64::from(!block.is_empty());
+        self.has_batch |= arrow::is_whole_stream(&block);
+        if self.has_batch && self.count > 1 { Err(typed_values()) } else { Ok(block) }
     }
 }
 
@@ -128,13 +150,16 @@ impl Wake for Canceller {
 pub(crate) struct Receiver {
     reading: Arc<Mutex<Reading>>,
     process: u32,
+    /// Set if these are a handler's requests.
+    call: Option<CallCheck>,
     _watch: Option<Watch>,
 }
 
 impl Receiver {
     pub(crate) fn new(messages: Streaming<Item>) -> Self {
+        let call = call_of(&messages);
         let reading = Reading { messages: Some(messages), ..Reading::default() };
-        Self { reading: Arc::new(Mutex::new(reading)), process: *PROCESS.get(), _watch: None }
+        Self { reading: Arc::new(Mutex::new(reading)), process: *PROCESS.get(), call, _watch: None }
     }
 
     /// The replies to a call, which fail when the scope of `watch` is cancelled.
@@ -210,9 +235,9 @@ impl Receiver {
 
     /// Writes the attachments of all remaining messages to a file, and gives the number of their bytes. After a failure or a
     /// cancellation, nobody knows which of them are in the file, so the stream fails.
-    fn write_to(&self, py: Python<'_>, file: OpenFile) -> PyResult<Op> {
+    fn write_to(&self, py: Python<'_>, file: &OpenTarget) -> PyResult<Op> {
         self.check_process(py)?;
-        let file = file.into_target();
+        let mut file = file.take()?;
         let mut state = lock(&self.reading);
         // A stream that has failed raises its own error again.
         if std::mem::replace(&mut state.is_written, true) && state.next.is_none() {
@@ -222,17 +247,18 @@ impl Receiver {
         drop(state);
 
         let cancellation = Cancellation::default();
-        let (reading, signal) = (self.reading.clone(), cancellation.clone());
+        let (reading, signal, call) = (self.reading.clone(), cancellation.clone(), self.call.clone());
+        let afterwards = file.afterwards.take();
 
         let work = async move {
-            let source = reading.clone();
+            let (source, mut blocks) = (reading.clone(), Blocks::default());
             let next = move |cx: &mut Context<'_>| {
-                signal.check()?;
-                lock(&source).poll_attachment(cx)
+                let block = ready!(lock(&source).poll_attachment(cx));
+                Poll::Ready(block.map(|block| blocks.check(block?)))
             };
-            file.write(next).await.inspect_err(|status| fail(&reading, status.clone()))
+            file.write(signal, call, next).await.inspect_err(|status| fail(&reading, status.clone()))
         };
-        Ok(Op::new(work).cancelled_by(cancellation))
+        Ok(Op::new(work).cancelled_by(cancellation).followed_by(afterwards))
     }
 
     /// Fills `targets` with the `unread` bytes and then with those of the next messages, and leaves the rest in `unread`. Gives

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import glob
 import gzip
 import io
 import os
@@ -60,8 +61,13 @@ def target(tmp_path: Path) -> Path:
 
 
 def have_all_data(folder: Path, count: int = 1) -> bool:
-    """Returns true if so many unfinished replacements have everything."""
-    return sum(it.stat().st_size == len(DATA) for it in folder.glob(".ucrpc-*.part")) == count
+    """Returns true if `count` unfinished replacements have everything. On Linux they have no name, but a descriptor."""
+    sizes = [it.stat().st_size for it in folder.glob(".ucrpc-*.part")]
+    for descriptor in glob.glob("/proc/[0-9]*/fd/*"):
+        with contextlib.suppress(OSError):
+            if os.readlink(descriptor).startswith(f"{folder}/#"):
+                sizes.append(os.stat(descriptor).st_size)
+    return sizes.count(len(DATA)) == count
 
 
 def test_a_range_is_the_attachment_of_a_call(client: ProbeClient, source: Path) -> None:
@@ -229,7 +235,7 @@ def test_a_file_in_the_wrong_mode_is_refused(client: ProbeClient, source: Path, 
         with pytest.raises(ValueError, match="not open for writing"):
             client.echo(Note(), into=File(reading))
         with pytest.raises(ValueError, match="would ignore the offset"):
-            client.echo(Note(), into=File(appending))
+            client.echo(Note(), into=File(appending, 0))
         with pytest.raises(ValueError, match="not open for reading"):
             client.echo(Note(), attachment=File(appending))
 

@@ -7,6 +7,12 @@ pub mod tunnel {
     pub use crate::tunnel::*;
 }
 
+/// What the Python package needs for files. These functions open files on the calling thread, as Python's own do.
+pub mod files {
+    pub use crate::file::blocking::*;
+    pub use crate::streaming::files::call_of;
+}
+
 pub use crate::alarm::Alarm;
 pub use crate::call::decode::{decode_request_message, decode_response_message};
 pub use crate::call::encode::AttemptMeta;
@@ -20,7 +26,7 @@ pub use crate::client::ending::CallEnd;
 pub use crate::client::interceptor::{Interceptors, Seen};
 pub use crate::codec::checksum::crc32c_value;
 pub use crate::codec::compress::{CompressError, DecompressError};
-pub use crate::file::{FileJob, file_bytes_held, on_file_thread, run_file_jobs_with};
+pub use crate::file::{FileJob, file_bytes_held, run_file_jobs_with};
 pub use crate::mux::{BatchControl, PrpcFramer};
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::service::Registry;

@@ -1,28 +1,55 @@
 //! Ranges of files as attachments.
 //!
-//! A block is read on one of the threads of `jobs`, into a buffer of the pool, and then travels like any other attachment. `shares` limits the
-//! blocks that wait for each client, and `disk` has the system calls.
+//! A block is read into a buffer of the pool, and then travels like any other attachment. A small one that is cached is read at once, and any
+//! other on a thread of `jobs`. `shares` limits the blocks that wait for each client, and `disk` has the system calls. `target` writes what
+//! arrives, and `replace` makes it take the place of a path.
 
-pub(crate) mod disk;
+mod disk;
 mod jobs;
+mod replace;
 mod shares;
+mod target;
 
 use std::fs::File;
-use std::ops::{Bound, Range, RangeBounds};
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rustix::fs::OFlags;
+use ucrpc_transport::__private::Mutex;
+use ucrpc_transport::__private::os::{self, DiskKind};
 
+use self::disk::SharedFile;
+pub(crate) use self::disk::Span;
+use self::jobs::Disk;
 pub(crate) use self::jobs::Job;
-pub use self::jobs::{FileJob, on_file_thread, run_file_jobs_with};
+pub use self::jobs::{FileJob, run_file_jobs_with};
+use self::replace::Refusal;
 pub use self::shares::file_bytes_held;
-pub(crate) use self::shares::{Charge, Client};
-use crate::call::CallContext;
+pub(crate) use self::shares::{Charge, Client, Share};
+pub(crate) use self::target::CallCheck;
+pub use self::target::FileTarget;
+use crate::call::{CallContext, Peer};
 use crate::wire::Segments;
 use crate::{Code, Status};
 
+/// The items of `__private::files`.
+pub(crate) mod blocking {
+    pub use ucrpc_transport::__private::os::holds_record_lock;
+
+    pub use super::disk::SharedFile;
+    pub use super::replace::Refusal;
+    pub use super::target::{CallCheck, checked_by, open_range_now, replace_now, target_of};
+    pub use super::{open_now, range_of, snapshot};
+}
+
 /// The longest attachment that brpc's protocol can describe.
 const LONGEST: u64 = i32::MAX as u64;
+
+/// The longest cached block that the calling thread reads itself, bytes. Copying it takes about as long as a trip to another thread.
+const READ_AT_ONCE: u64 = 256 << 10;
 
 /// Bytes of a file that are still to be read.
 ///
@@ -32,21 +59,25 @@ const LONGEST: u64 = i32::MAX as u64;
 /// | one block in a request, or in a stream's message | [`range.read().await?`](Self::read), which is an attachment |
 /// | any length, in either direction | [`range.into_stream()`](Self::into_stream) |
 ///
-/// Up to 16 threads of the process do the reading, so no dispatcher waits for a disk, and no runtime is needed. They read into ucrpc's own
-/// buffers, which are registered for RDMA once. They neither use nor move the file's position, so calls can share one `Arc<File>`.
+/// A cached range of up to 256 KiB is read at once. Up to 16 threads for each disk read the others, so no dispatcher waits for a disk, and no
+/// runtime is needed. The bytes go into ucrpc's own buffers, which are registered for RDMA once. A read neither uses nor moves the file's
+/// position, so calls can share one `Arc<File>`.
+///
+/// A stream, or a range without an end, is one version of the file or an error, unless you [allow changes](Self::allow_changes). That rests on the
+/// file's size and time of modification, so it can miss a write that had begun before the reading, or one through a mapping. A new file that is
+/// renamed over the path changes nothing. One block with an end is read as `pread` would, whatever is written meanwhile.
 ///
 /// # Examples
 ///
 /// ```
 /// # mod api { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docs/api.rs")); }
 /// # use api::*;
-/// # use std::fs::File;
-/// # use ucrpc_rpc::{CallContext, FileRange, Status, Streaming};
+/// # use ucrpc_rpc::{CallContext, FileRange, FileTarget, Status, Streaming};
 /// struct Manifest;
 ///
 /// impl Words for Manifest {
 ///     async fn split(&self, _cx: &mut CallContext, _request: Text) -> Result<Streaming<Text>, Status> {
-///         Ok(FileRange::new(File::open("Cargo.toml")?, ..).into_stream())
+///         Ok(FileRange::open("Cargo.toml", ..).await?.into_stream())
 ///     }
 /// }
 ///
@@ -55,22 +86,45 @@ const LONGEST: u64 = i32::MAX as u64;
 /// # let server = start(WordsServer::new(Manifest));
 /// # let client = WordsClient::connect(server.address()).await?;
 /// # let path = std::env::temp_dir().join(format!("ucrpc-manifest-{}", std::process::id()));
-/// let copy = File::create(&path)?;
-/// client.split(Text::default()).await?.write_to(&copy, 0).await?;
+/// client.split(Text::default()).await?.save_to(FileTarget::replace(&path).await?).await?;
 /// assert_eq!(std::fs::read(&path)?, std::fs::read("Cargo.toml")?);
 /// # Ok(std::fs::remove_file(path)?) }
 /// ```
 #[derive(Debug, Clone)]
 pub struct FileRange {
-    file: Arc<File>,
+    file: SharedFile,
+    disk: Disk,
     start: u64,
     /// `None` stands for the file's end.
     end: Option<u64>,
+    allows_changes: bool,
 }
 
 impl FileRange {
     /// The bytes of `file` in `range`. A range without an end reaches as far as the file does when the reading begins.
     pub fn new(file: impl Into<Arc<File>>, range: impl RangeBounds<u64>) -> Self {
+        let file = file.into();
+        Self::on(Disk::of(&file), SharedFile(file), range)
+    }
+
+    /// Opens `path` for reading, and returns its bytes in `range`. This takes another thread only if it might have to wait for a disk.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be opened. The error has the path. If a handler passes it on with `?`, its caller gets `NotFound` or `Internal` without that.
+    pub async fn open(path: impl AsRef<Path>, range: impl RangeBounds<u64>) -> io::Result<Self> {
+        let (path, disk) = (path.as_ref(), Disk::near(path.as_ref()));
+        if disk.kind() != DiskKind::Other
+            && let Some(file) = os::open_cached(path)
+        {
+            return Ok(Self::new(file, range));
+        }
+        let path = path.to_owned();
+        let open = Job::run(disk, move |_| Ok(open_now(&path).map_err(|refusal| refusal.naming(&path))));
+        Ok(Self::new(open.await.map_err(io::Error::other)??, range))
+    }
+
+    fn on(disk: Disk, file: SharedFile, range: impl RangeBounds<u64>) -> Self {
         let start = match range.start_bound() {
             Bound::Included(&start) => start,
             Bound::Excluded(before) => before.saturating_add(1),
@@ -81,7 +135,14 @@ impl FileRange {
             Bound::Excluded(&end) => Some(end),
             Bound::Unbounded => None,
         };
-        Self { file: file.into(), start, end }
+        Self { file, disk, start, end, allows_changes: false }
+    }
+
+    /// Lets the file change while it is read: a log that grows, or a store whose other ranges are written. Each block then has what the file
+    /// holds when that block is read. A range without an end still ends where the file did at first, and one that is cut short still fails.
+    #[must_use]
+    pub fn allow_changes(self) -> Self {
+        Self { allows_changes: true, ..self }
     }
 
     /// Reads the whole range into one buffer.
@@ -94,51 +155,123 @@ impl FileRange {
     /// |---|---|
     /// | `OutOfRange` | The range goes beyond the file's end. |
     /// | `DataLoss` | The file has shrunk while it was read. |
-    /// | `InvalidArgument` | The range ends before it starts, or it has no end and the file is not a regular one. |
+    /// | `Aborted` | The file has changed in another way while it was read as a stream, or as a range without an end. |
+    /// | `InvalidArgument` | The range ends before it starts, or it has no end and the file has no true size. Or the file was opened with `O_DIRECT`, and the range is not aligned. |
     /// | `ResourceExhausted` | The range has 2 GiB or more. |
     /// | `Internal` | The system has reported an error, which the text names. |
     pub async fn read(self) -> Result<Bytes, Status> {
-        self.read_for(None, LONGEST).await
+        Ok(self.read_whole(None, LONGEST).await?.0)
     }
 
-    async fn read_for(mut self, client: Option<Client>, limit: u64) -> Result<Bytes, Status> {
-        let end = match self.end {
-            Some(end) => end,
-            None => *self.end.insert(self.check().await?.end),
+    async fn read_whole(self, client: Option<Client>, limit: u64) -> Result<(Bytes, Option<Charge>), Status> {
+        let (span, len) = match self.end {
+            Some(end) => (None, end.saturating_sub(self.start)),
+            None => self.find().await.map(|span| (Some(span.clone()), span.len()))?,
         };
-        let len = end.saturating_sub(self.start);
-        if len > limit {
-            let text = format!(
-                "the range of the file has {len} bytes, which do not fit into one message of {limit}: send it as a stream"
-            );
-            return Err(Status::new(Code::EMSGSIZE, text));
-        }
+        check_fits(len, limit)?;
         let charge = match client {
-            Some(client) => Some(client.charge(len).await),
+            Some(client) => Some(self.share_of(client).charge(len).await),
             None => None,
         };
-        Job::run(move |_| disk::read(&self.file, disk::check_range(&self.file, self.start, self.end)?, charge)).await
+        Ok((self.read_span(span, len).await?, charge))
     }
 
-    /// Compares the range with the file, and finds its end.
-    pub(crate) fn check(&self) -> Job<Range<u64>> {
-        let Self { file, start, end } = self.clone();
-        Job::run(move |_| disk::check_range(&file, start, end))
+    pub(crate) fn share_of(&self, client: Client) -> Share {
+        client.share(self.disk)
     }
 
-    /// Reads a part of the range that [`Self::check`] has returned.
-    pub(crate) fn read_block(&self, block: Range<u64>, charge: Option<Charge>) -> Job<Bytes> {
-        let file = self.file.clone();
-        Job::run(move |_| disk::read(&file, block, charge))
+    /// Compares the range with the file, and notes the version that all its blocks must have.
+    pub(crate) fn find(&self) -> Job<Span> {
+        if self.disk.kind() != DiskKind::Other {
+            return Job::done(self.find_now(!self.allows_changes));
+        }
+        self.on_thread(|this| this.find_now(!this.allows_changes))
+    }
+
+    fn find_now(&self, is_compared: bool) -> Result<Span, Status> {
+        Span::find(&self.file, self.start, self.end, is_compared)
+    }
+
+    /// Reads a part of what [`Self::find`] has returned.
+    pub(crate) fn read_block(&self, block: Span) -> Job<Bytes> {
+        let len = block.len();
+        self.read_span(Some(block), len)
+    }
+
+    /// Without a `span`, this reads the whole range, whose file may change.
+    fn read_span(&self, span: Option<Span>, len: u64) -> Job<Bytes> {
+        let span = move |this: &Self| span.clone().map_or_else(|| this.find_now(false), Ok);
+        if len <= READ_AT_ONCE
+            && let kind @ (DiskKind::Memory | DiskKind::Local) = self.disk.kind()
+            && let Some(block) =
+                span(self).map_or_else(|status| Some(Err(status)), |it| it.read_cached(&self.file, kind, false))
+        {
+            return Job::done(block);
+        }
+        self.on_thread(move |this| span(this)?.read(&this.file))
+    }
+
+    fn on_thread<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static) -> Job<T> {
+        let this = self.clone();
+        Job::run(self.disk, move |_| {
+            this.disk.learn(&this.file);
+            work(&this)
+        })
     }
 }
+
+/// Opens `path` for reading on this thread.
+///
+/// # Errors
+///
+/// If the system refuses.
+pub fn open_now(path: &Path) -> Result<File, Refusal> {
+    let file = disk::open(path, OFlags::RDONLY)?;
+    Disk::of(&file).learn(&file);
+    Ok(file)
+}
+
+/// As [`FileRange::new`], but this may block.
+pub fn range_of(file: SharedFile, range: impl RangeBounds<u64>) -> FileRange {
+    let disk = Disk::of(&file);
+    disk.learn(&file);
+    FileRange::on(disk, file, range)
+}
+
+/// Reads a range whose file the program may reuse at once. With a `peer`, the range must fit into a response to that.
+///
+/// This thread notes the file's version, and reads a range of any length unless the disk is remote or is known not to have it cached.
+pub fn snapshot(range: &FileRange, peer: Option<&Peer>) -> impl Future<Output = Result<Bytes, Status>> + use<> {
+    let limit = peer.map_or(LONGEST, |peer| peer.max_response().min(LONGEST));
+    let span = range.find_now(range.end.is_none() && !range.allows_changes);
+    match span.and_then(|span| check_fits(span.len(), limit).map(|()| span)) {
+        Err(status) => Job::done(Err(status)),
+        Ok(span) => match span.read_cached(&range.file, range.disk.kind(), true) {
+            Some(block) => Job::done(block),
+            None => range.on_thread(move |this| span.read(&this.file)),
+        },
+    }
+}
+
+fn check_fits(len: u64, limit: u64) -> Result<(), Status> {
+    if len <= limit {
+        return Ok(());
+    }
+    let text = format!(
+        "the range of the file has {len} bytes, which do not fit into one message of {limit}: send it as a stream"
+    );
+    Err(Status::new(Code::EMSGSIZE, text))
+}
+
+/// The charge for the block of [`CallContext::attach_file`], while the application can still see that block.
+struct Attached(Mutex<Option<Charge>>);
 
 impl CallContext {
     /// Reads a range of a file, and makes it the response's attachment.
     ///
     /// The blocks that a process has read and not yet sent take 64 MiB at most, which its connections share equally. Beyond that, each
     /// connection may have 2 MiB, or one block of any length. So this waits until enough of the caller's own blocks have left, and never for
-    /// another client. Do not keep the attachment, because it counts for as long as it exists.
+    /// another client. A clone that a handler or an interceptor keeps does not count.
     ///
     /// # Errors
     ///
@@ -146,9 +279,32 @@ impl CallContext {
     pub async fn attach_file(&mut self, range: FileRange) -> Result<(), Status> {
         // An earlier block would count against the wait for this one.
         self.set_attachment(Segments::new());
-        let limit = self.peer().max_response().min(LONGEST);
-        let block = range.read_for(self.peer().observer().and_then(Client::of), limit).await?;
+        drop(self.take_charge());
+        let (client, limit) = (self.peer().observer().and_then(Client::of), self.peer().max_response().min(LONGEST));
+        let (block, charge) = range.read_whole(client, limit).await?;
         self.set_attachment(block);
+        self.extensions_mut().insert(Attached(Mutex::new(charge)));
         Ok(())
+    }
+
+    fn take_charge(&self) -> Option<Charge> {
+        self.extensions().get::<Attached>()?.0.lock().take()
+    }
+
+    /// Lets the block of [`Self::attach_file`] count until the transport drops it. The application must have seen the response for the last time.
+    #[inline(always)]
+    pub(crate) fn release_response(&mut self) {
+        #[inline(never)]
+        fn charge(context: &mut CallContext) {
+            if let Some(charge) = context.take_charge() {
+                let attachment = &mut context.response.attachment;
+                *attachment = std::mem::take(attachment)
+                    .into_single()
+                    .map_or_else(|other| other, |block| charge.attach_to(block).into());
+            }
+        }
+        if !self.response.attachment.is_empty() {
+            charge(self);
+        }
     }
 }

@@ -56,7 +56,7 @@ pub mod wire;
 
 pub use call::{CallContext, Deadline, Metadata, Response};
 pub use client::{Channel, ConnectionType};
-pub use file::FileRange;
+pub use file::{FileRange, FileTarget};
 #[cfg(feature = "tower")]
 pub use layer::tower;
 pub use layer::{ClientInterceptor, EndedCall, EndedClientCall, Intercepted, ServerInterceptor};

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use ucrpc::raw::__private::FileJob;
 use ucrpc::transport::spawn_local;
-use ucrpc::{FileRange, Status, Streaming};
+use ucrpc::{FileRange, FileTarget, Status, Streaming};
 
 use crate::order::{Carrier, Order, content, sleep};
 use crate::settings::time;
@@ -68,9 +68,12 @@ pub(crate) async fn check<T: prost::Message + 'static>(
 ) -> Result<(), Status> {
     if order.carrier == Carrier::File {
         sleep(order.wait).await;
-        let copy = tempfile::tempfile().unwrap();
-        let mut written = vec![0; all.write_to(&copy, 0).await? as usize];
-        copy.read_exact_at(&mut written, 0).unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let copy = folder.path().join("copy");
+        let saved = all.save_to(FileTarget::replace(&copy).await?.sync(false)).await;
+        assert_eq!(copy.exists(), saved.is_ok(), "guarantee 1: a file appears if and only if all of it has arrived");
+        let written = std::fs::read(&copy).unwrap_or_default();
+        assert_eq!(saved?, written.len() as u64);
         assert!(written == content(order.call, order.answer * FILE_PIECE), "guarantee 1: a file is wrong");
         return Ok(());
     }

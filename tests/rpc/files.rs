@@ -1,5 +1,9 @@
 //! Attachments on the messages of streams, and ranges of files. None of them is ever lost or cut short without an error.
 
+mod system;
+mod uploads;
+mod versions;
+
 use std::fs::File;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::os::unix::fs::FileExt;
@@ -18,6 +22,7 @@ use ucrpc::raw::__private::file_bytes_held;
 use ucrpc::raw::{client::Call, streaming::StreamConfig, wire::Segments};
 use ucrpc::{Bytes, CallContext, Code, Dispatcher, DispatcherConfig, FileRange, GrpcCode, Server, Status, Streaming};
 
+use self::{uploads::*, versions::*};
 use crate::bed::{Bed, Case, cases};
 
 pub const CASES: &[Case] = cases![
@@ -28,11 +33,22 @@ pub const CASES: &[Case] = cases![
     a_file_that_shrinks_fails_its_stream,
     a_file_that_cannot_be_written_fails_its_call,
     streams_that_end_early_free_their_blocks,
+    a_stream_is_one_version_of_its_file,
+    only_a_block_with_an_end_may_be_read_beside_writes,
+    an_open_file_is_written_at_its_position_and_stays_locked,
+    an_upload_survives_a_failed_call_and_a_power_cut_at_every_step,
+    an_upload_that_is_given_up_at_any_step_never_undoes_its_retry,
+    a_process_that_is_killed_at_any_step_leaves_a_whole_file,
 ];
 
-/// Cases that fill a connection's share of the memory for files.
-pub const SHARES: &[Case] =
-    cases![unread_streams_leave_the_share_to_the_others, a_paused_client_holds_only_its_share_and_delays_nobody];
+/// Cases that fill a connection's share of the memory for files, or that no transport changes.
+pub const SHARES: &[Case] = cases![
+    unread_streams_leave_the_share_to_the_others,
+    a_paused_client_holds_only_its_share_and_delays_nobody,
+    an_interceptor_may_keep_blocks,
+    a_disk_that_hangs_delays_only_its_own_files,
+    a_cached_read_takes_no_other_thread
+];
 
 const MIB: usize = 1 << 20;
 
@@ -247,6 +263,8 @@ fn a_range_that_cannot_be_read_fails_with_its_cause(bed: &Bed) {
     fails(&with(File::open(folder.path()).unwrap()), 0, None, GrpcCode::InvalidArgument, "not a regular file");
     if cfg!(target_os = "linux") {
         fails(&with(File::open("/proc/version").unwrap()), 0, None, GrpcCode::InvalidArgument, "with a size");
+        let claims_a_page = File::open("/sys/devices/system/cpu/online").unwrap();
+        fails(&with(claims_a_page), 0, None, GrpcCode::InvalidArgument, "fewer bytes than its size says");
     }
     let write_only = File::create(folder.path().join("file")).unwrap();
     write_only.set_len(9).unwrap();

@@ -89,6 +89,8 @@ class Binding:
         self._into = cast(
             Mapping[str, _ndarrays.ArrayLike] | None, None if fills_file else self._options.pop("into", None)
         )
+        # `into` may name `bytes` of the result, and a file must refuse them, so they travel as arrays then.
+        self._packs = options.get("into") is None
         self._lends = self._options.pop("lend", False)
         # The class of a proxy need not be the server's, so its defaults may be others.
         self._declared = method.signature if isinstance(method, _Declared) and method.has_defaults else None
@@ -125,8 +127,7 @@ class Binding:
             streams.append(arguments.pop(name))
 
         try:
-            # `into` may name `bytes` of the result, which must then be arrays.
-            return self._signature.encode_arguments(arguments, self._into is None)
+            return self._signature.encode_arguments(arguments, self._packs)
         except TypeError as error:
             _name_tensor(error, arguments)
             raise

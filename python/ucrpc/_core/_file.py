@@ -1,11 +1,8 @@
 """A range of a file, as the source or the target of attachments."""
 
-import contextlib
-import fcntl
 import io
 import operator
 import os
-import stat
 from typing import IO, Any
 
 from .. import _native
@@ -16,96 +13,69 @@ _MAX_OFFSET = (1 << 63) - 1
 
 
 class File:
-    """`length` bytes of a file from `offset` on, which the library reads or writes on threads of its own.
+    """`length` bytes of a file from `offset` on, which the library reads or writes.
 
-    `file` is a path, a binary file object or a descriptor. A path is opened at each use, and created for writing. The
-    others are duplicated now, so you may close them. A file object is flushed at each use. Its position is neither
-    used nor moved, so without `offset` the range begins at the file's start.
+    `file` is a path, a binary file object or a descriptor. A path is opened at each use, and created for writing. A
+    file object is flushed at each use. An open file is duplicated now, so you may close it. The exception is one on
+    which this process has a lock of `lockf`, because closing the duplicate would release that: keep it open.
 
     - As the `attachment` of a call, of `Context.send` or of `Attached`, the range is one block within `max_message`.
     - As an item of a stream, it may have any length. It becomes many empty messages whose attachments are its blocks.
-    - As the `into` of a call, or in a stream's `write_to`, it receives at most `length` bytes. A path without `offset`
-      and `length` is replaced: the data goes into a new file in its folder, which is renamed over it when all has
-      arrived. In all other cases, the range is written in place, and has arbitrary content after an exception.
-      Nothing is synced to the disk.
+    - As the `into` of a call, or in a stream's `write_to`, it receives at most `length` bytes.
 
-    Without `length`, a range that is read ends where the file does when the reading begins. A range beyond the end, a
-    file that shrinks and a full disk raise an `RpcError` with the cause. A path that cannot be opened raises an
-    `OSError`. A handler's caller then gets `NotFound` if the file is missing, and never learns the path.
+    Reading neither uses nor moves a file's position, so without `offset` it begins at the start. Without `length`, it
+    ends where the file does when the reading begins. A stream, or a range without `length`, is one version of the file
+    or raises `Aborted`. With `allow_changes`, the file may be written meanwhile, as a log is.
+
+    A path without `offset` and `length` is replaced as a whole, or not at all. The new file gets the owner, group, mode
+    and ACL of the old one. If that is impossible, an `OSError` says so before the transfer. With either argument, the
+    range is written in place. An open file is written as `write` would: at its position, which advances, unless there
+    is an `offset`. After an exception, what was written in place has arbitrary content.
+
+    A path is synced to the disk before the call succeeds, and an open file is not. `sync` chooses otherwise.
+
+    A range beyond the end, a file that shrinks and a full disk raise an `RpcError` with the cause. A path that cannot
+    be opened raises an `OSError`. A handler's caller then gets `NotFound` if the file is missing, and never the path.
     """
 
-    __slots__ = ("_duplicate", "_file", "_length", "_offset")
+    __slots__ = ("_allows_changes", "_descriptor", "_file", "_length", "_offset", "_syncs")
 
     def __init__(
-        self, file: str | os.PathLike[str] | IO[bytes] | int, offset: int | None = None, length: int | None = None
+        self,
+        file: str | os.PathLike[str] | IO[bytes] | int,
+        offset: int | None = None,
+        length: int | None = None,
+        *,
+        allow_changes: bool = False,
+        sync: bool | None = None,
     ):
         self._file: Any = file
         self._offset = _checked("offset", offset)
         self._length = _checked("length", length)
-        self._duplicate = None if isinstance(file, str | os.PathLike) else self._range_of(_descriptor_of(file))
+        self._allows_changes = bool(allow_changes)
+        self._syncs = None if sync is None else bool(sync)
+        self._descriptor = None if isinstance(file, str | os.PathLike) else _native.Descriptor(_descriptor_of(file))
 
     def __repr__(self) -> str:
         return f"File({self._file!r}, offset={self._offset}, length={self._length})"
 
-    def _range_of(self, descriptor: int) -> _native.OpenFile:
-        return _native.OpenFile(descriptor, self._offset or 0, self._length, None)
-
-    def _open(self, flags: int) -> _native.OpenFile:
-        if self._duplicate is not None:
-            if not getattr(self._file, "closed", True):
-                self._file.flush()
-            return self._duplicate
-
-        # Without O_NONBLOCK, opening a named pipe would wait for its other end.
-        descriptor = os.open(self._file, flags | os.O_NONBLOCK, 0o666)
-        try:
-            return self._range_of(descriptor)
-        finally:
-            os.close(descriptor)
+    def _named(self) -> _native.Descriptor | str:
+        if self._descriptor is None:
+            return os.fsdecode(self._file)
+        if not getattr(self._file, "closed", True):
+            self._file.flush()
+        return self._descriptor
 
     def _for_reading(self) -> _native.OpenFile:
-        opened = self._open(os.O_RDONLY)
-        if fcntl.fcntl(opened, fcntl.F_GETFL) & os.O_ACCMODE == os.O_WRONLY:
-            raise ValueError('the file is not open for reading: use the mode "rb" or "r+b"')
-        mode = os.fstat(opened.fileno()).st_mode
-        if not (stat.S_ISREG(mode) or (self._length is not None and (stat.S_ISBLK(mode) or stat.S_ISCHR(mode)))):
-            raise ValueError("only a regular file can be sent, or a device with a length")
-        return opened
+        return _native.OpenFile(self._named(), self._offset or 0, self._length, self._allows_changes)
 
-    def _for_writing(self) -> _native.OpenFile:
-        is_whole_path = self._duplicate is None and self._offset is None and self._length is None
-        if is_whole_path and (os.path.isfile(self._file) or not os.path.exists(self._file)):
-            return _replacement_for(self._file)
-
-        opened = self._open(os.O_WRONLY | os.O_CREAT)
-        flags = fcntl.fcntl(opened, fcntl.F_GETFL)
-        if flags & os.O_ACCMODE == os.O_RDONLY:
-            raise ValueError('the file is not open for writing: use the mode "wb" or "r+b"')
-        if flags & os.O_APPEND:
-            raise ValueError('a file that appends would ignore the offset: use the mode "wb" or "r+b"')
-        return opened
+    def _for_writing(self) -> _native.OpenTarget:
+        # A buffered file remembers its position, and would seek to the wrong bytes unless `tell` refreshed that.
+        refresh = getattr(self._file, "tell", None)
+        return _native.OpenTarget(self._named(), self._offset, self._length, self._syncs, refresh)
 
 
-def _replacement_for(path: str | os.PathLike[str]) -> _native.OpenFile:
-    """Opens a temporary file that will take the place and the permissions of the one to which `path` leads."""
-    target, mode = os.path.realpath(path), None
-    with contextlib.suppress(FileNotFoundError):
-        # A rename would also replace a file that is protected against writing.
-        os.close(os.open(target, os.O_WRONLY))
-        mode = stat.S_IMODE(os.stat(target).st_mode)
-
-    temporary = os.path.join(os.path.dirname(target), f".ucrpc-{os.urandom(8).hex()}.part")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if mode is None else 0o600)
-    try:
-        opened = _native.OpenFile(descriptor, 0, None, (temporary, target))
-        if mode is not None:
-            os.fchmod(descriptor, mode & 0o777)
-        return opened
-    finally:
-        os.close(descriptor)
-
-
-def for_writing(file: File) -> _native.OpenFile:
+def for_writing(file: File) -> _native.OpenTarget:
     """Opens the argument of a stream's `write_to`."""
     if not isinstance(file, File):
         raise TypeError(f"write_to takes a ucrpc.File, not {type(file).__name__}")

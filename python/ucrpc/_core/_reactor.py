@@ -76,6 +76,14 @@ class Resumable:
             call_on(ended.get_loop(), lambda: None if ended.done() else ended.set_result(None))
 
 
+def runs_on_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
 def call_on(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
     """Calls `function` on the loop's thread, unless the loop is closed. Destructors may run on any thread."""
     with contextlib.suppress(RuntimeError):

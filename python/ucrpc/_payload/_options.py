@@ -174,7 +174,7 @@ class Prepared:
 
         self.is_lent = False
         self.source_file: _native.OpenFile | None = None
-        self.target_file: _native.OpenFile | None = None
+        self.target_file: _native.OpenTarget | None = None
         arrays = {}
         send = options.get("send")
         if (attachment := options.get("attachment")) is not None:

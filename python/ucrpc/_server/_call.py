@@ -11,6 +11,7 @@ from .._arrays._ndarrays import ArrayLike
 from .._core import _metadata
 from .._core._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
 from .._core._file import File
+from .._core._reactor import runs_on_loop
 from .._core._sans_io import Steps
 from .._gpu import _staging
 from .._payload._options import check_no_arrays, with_description
@@ -27,13 +28,13 @@ class ServerCall(Received):
 
     __slots__ = (
         "_arguments",
-        "_file",
         "_is_plain",
         "claim",
         "has_written",
         "held",
         "is_chunked",
         "permit",
+        "reading",
         "reads_packed",
         "request",
         "response",
@@ -48,7 +49,8 @@ class ServerCall(Received):
         self._contents = None
         self.response: tuple[dict[str, str | bytes], dict[str, Array]] | None = None
         self._is_plain = False
-        self._file: _native.OpenFile | None = None
+        # The read of a `File` that is the attachment, while a handler on a loop has not waited for it.
+        self.reading: _native.Op | None = None
         # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
         self._arguments: dict[str, Array] | None = None
         self.result: dict[str, Array] | None = None
@@ -117,28 +119,44 @@ class ServerCall(Received):
         if attachment is not None or self._is_plain:
             check_no_arrays(arrays or (self.response[1] and not self._is_plain))
         if isinstance(attachment, File):
-            self._file = attachment._for_reading()
+            self.reading = self.request.read_file(attachment._for_reading())
             self.response[1].clear()
+            if not runs_on_loop():
+                self._finish_reading()
         elif attachment is not None:
-            self._file = None
+            self.reading = None
             arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
             for name, array in _ndarrays.to_arrays(arrays).items():
                 self.response[1][name] = _ndarrays.snapshot(array)
         self._is_plain |= attachment is not None
 
+    def take_block(self, block: Any) -> None:
+        """Makes the result of `reading` the attachment."""
+        assert self.response is not None
+        self.reading = None
+        check_no_arrays(self.response[1])
+        self.response[1].update(_layout.views(None, block or b""))
+
+    def _finish_reading(self) -> None:
+        if (reading := self.reading) is None:
+            return
+        self.reading = None
+        try:
+            self.take_block(reading.wait(self.request.time_left))
+        except TimeoutError:
+            raise DeadlineExceeded("the deadline has passed while the file was read") from None
+
     def sent(self) -> Reply[None]:
+        self._finish_reading()
         metadata, arrays = self.response or ({}, {})
-        if self._file is not None:
-            arrays = _layout.views(None, read_range(self._file))
         return Reply(None, Contents(_metadata.decode(_metadata.encode(metadata)), dict(arrays)))
 
-    def parts(self) -> tuple[_metadata.Entries, list[Array | bytes], _native.OpenFile | None] | None:
+    def parts(self) -> tuple[_metadata.Entries, list[Array | bytes]] | None:
         if self.response is None:
             return None
-        if self._file is not None:
-            check_no_arrays(self.response[1])
-        return *with_description(*self.response, self._is_plain and len(self.response[1]) == 1), self._file
+        self._finish_reading()
+        return with_description(*self.response, self._is_plain and len(self.response[1]) == 1)
 
     def copy_result(self) -> None:
         if result := self.result:
@@ -208,11 +226,6 @@ def check_alive(request: _native.Request, when: str = "before the handler could 
     if request.time_left == 0:
         raise DeadlineExceeded(f"the deadline has passed {when}")
     raise Cancelled(f"the caller has given up {when}")
-
-
-def read_range(file: _native.OpenFile) -> Any:
-    """Blocks until the range has been read. Only tests of handlers need that."""
-    return file.read().wait() or b""
 
 
 def _may_lend(array: Array) -> bool:

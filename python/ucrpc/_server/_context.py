@@ -11,7 +11,7 @@ from .._core._file import File
 from .._payload._current_call import CurrentCall, current
 from .._payload._options import STREAM_OPTIONS, Prepared
 from .._payload._received import Contents, Reply
-from ._call import ServerCall, read_range
+from ._call import ServerCall
 
 
 class Context(CurrentCall):
@@ -34,7 +34,7 @@ class Context(CurrentCall):
         identity: str | None = None,
     ):
         call = Prepared({"metadata": metadata, "send": send, "attachment": attachment}, STREAM_OPTIONS)
-        pieces = call.send if call.source_file is None else [read_range(call.source_file)]
+        pieces = call.send if call.source_file is None else [call.source_file.read().wait() or b""]
         self._request = _native.Request(call.metadata, pieces, timeout, identity)
         self._call = ServerCall()
         self._call.begin(self._request)
@@ -59,7 +59,8 @@ class Context(CurrentCall):
         """Adds metadata, and either arrays or an attachment, to the response. Nothing is sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
-        A tensor on a GPU is cloned there, on the current stream. A `File` is opened now, and read after the handler.
+        A tensor on a GPU is cloned there, on the current stream. A `File` is read now. On a loop, one that is
+        remote or not cached is read while other tasks run, and before an interceptor around the handler ends.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """

@@ -105,6 +105,8 @@ class Handler:
                     await self.chunked.finish(response, call, runner)
 
             if call.sender is None:
+                if call.reading is not None:
+                    call.take_block(await runner.wait(call.reading))
                 if _device.in_use:
                     await self._to_host(call, runner)
                 try:
@@ -166,6 +168,8 @@ class Handler:
             result = self.function(message, call if self.takes_call else cx)
             if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
                 result = await (result if permit is None or permit.is_load else permit.run(result))
+            if call.reading is not None:
+                call.take_block(await runner.wait(call.reading))
             if permit is not None:
                 await permit.confirm()
             has_succeeded = True

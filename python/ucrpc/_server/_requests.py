@@ -12,7 +12,7 @@ from .. import _native
 from .._codec._stream_hints import declares_stream
 from .._codec._stream_items import Decoder, with_attachment
 from .._core._file import File, for_writing
-from .._core._reactor import finish
+from .._core._reactor import finish, runs_on_loop
 from ._permit import Permit
 
 T_co = TypeVar("T_co", covariant=True)
@@ -37,7 +37,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         self._reading_on_loop = asyncio.Lock()
 
     def __next__(self) -> T_co:
-        if _runs_on_loop():
+        if runs_on_loop():
             raise RuntimeError("this would block the loop that receives the messages: use `async for`")
         ready = self._messages.ready()
         with self._waiting(), self._reading:
@@ -75,7 +75,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         handler must await the result. After an exception or a cancellation, each further read raises.
         """
         writing = self._messages.write_to(for_writing(file))
-        if _runs_on_loop():
+        if runs_on_loop():
             return self._finish_on_loop(writing)
         with self._waiting(), self._reading:
             return writing.wait()
@@ -84,11 +84,3 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         async with self._reading_on_loop:
             with self._waiting():
                 return await finish(writing)
-
-
-def _runs_on_loop() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True

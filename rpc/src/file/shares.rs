@@ -2,14 +2,19 @@
 //!
 //! A read waits only while its own connection holds blocks, and only until one of those has left. So a paused client never holds up another
 //! one, and there is no queue between clients. In exchange, the process may exceed [`TOTAL`] by [`LEAST`] or one block for each connection.
+//!
+//! A connection has a share for each disk, so its reads from a disk that hangs do not hold up its others.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
+use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 use ucrpc_transport::__private::{Mutex, PerProcess};
 use ucrpc_transport::{Observer, Transport};
+
+use super::jobs::Disk;
 
 /// What all connections share, bytes.
 const TOTAL: u64 = 64 << 20;
@@ -25,8 +30,8 @@ static SHARES: PerProcess<Shares> = PerProcess::new(Shares::default);
 #[derive(Default)]
 struct Shares {
     held: AtomicU64,
-    /// The connections that hold blocks or are about to read some, by their ids.
-    accounts: Mutex<FxHashMap<usize, Weak<Account>>>,
+    /// The connections that hold blocks or are about to read some, by their ids and the disk.
+    accounts: Mutex<FxHashMap<(usize, Disk), Weak<Account>>>,
 }
 
 /// The bytes that count against the shares of this process.
@@ -45,6 +50,7 @@ struct Account {
     shares: &'static Shares,
     /// Keeps the connection's id from being used again.
     connection: Observer,
+    disk: Disk,
     held: AtomicU64,
     /// Lets the connection's reads take turns in the order of their arrival, so that short ones do not starve a long one.
     turn: tokio::sync::Mutex<()>,
@@ -53,7 +59,7 @@ struct Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
-        let (mut accounts, id) = (self.shares.accounts.lock(), self.connection.id());
+        let (mut accounts, id) = (self.shares.accounts.lock(), (self.connection.id(), self.disk));
         // The connection may have a new account already.
         if accounts.get(&id).is_some_and(|account| account.strong_count() == 0) {
             accounts.remove(&id);
@@ -63,25 +69,32 @@ impl Drop for Account {
 
 /// A connection for which files are read.
 #[derive(Clone)]
-pub(crate) struct Client(Arc<Account>);
+pub(crate) struct Client(Observer);
 
 impl Client {
     /// `None` on `mem://`, which hands the buffers themselves to a receiver that may keep them.
     pub(crate) fn of(connection: &Observer) -> Option<Self> {
-        if connection.info().is_some_and(|info| info.transport == Transport::Mem) {
-            return None;
-        }
-        let shares = SHARES.get();
-        let mut accounts = shares.accounts.lock();
-        let known = accounts.entry(connection.id()).or_default();
-        Some(Self(known.upgrade().unwrap_or_else(|| {
-            let (held, turn, freed) = Default::default();
-            let account = Arc::new(Account { shares, connection: connection.clone(), held, turn, freed });
-            *known = Arc::downgrade(&account);
-            account
-        })))
+        connection.info().is_none_or(|info| info.transport != Transport::Mem).then(|| Self(connection.clone()))
     }
 
+    pub(super) fn share(self, disk: Disk) -> Share {
+        let shares = SHARES.get();
+        let mut accounts = shares.accounts.lock();
+        let known = accounts.entry((self.0.id(), disk)).or_default();
+        Share(known.upgrade().unwrap_or_else(|| {
+            let (held, turn, freed) = Default::default();
+            let account = Arc::new(Account { shares, connection: self.0, disk, held, turn, freed });
+            *known = Arc::downgrade(&account);
+            account
+        }))
+    }
+}
+
+/// What one connection may hold of the blocks of one disk.
+#[derive(Clone)]
+pub(crate) struct Share(Arc<Account>);
+
+impl Share {
     /// Waits until this client may hold a block of `len` bytes.
     pub(crate) async fn charge(self, len: u64) -> Charge {
         let (Account { shares, held, turn, freed, .. }, bytes) = (&*self.0, len.max(SMALLEST));
@@ -99,6 +112,24 @@ impl Client {
 pub(crate) struct Charge {
     account: Arc<Account>,
     bytes: u64,
+}
+
+impl Charge {
+    /// Returns the same bytes, which count until their last clone is dropped.
+    pub(crate) fn attach_to(self, block: Bytes) -> Bytes {
+        Bytes::from_owner(Charged { block, _charge: self })
+    }
+}
+
+struct Charged {
+    block: Bytes,
+    _charge: Charge,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.block
+    }
 }
 
 impl Drop for Charge {

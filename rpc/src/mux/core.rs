@@ -109,6 +109,11 @@ impl StreamCore {
         self.lock().is_gated()
     }
 
+    /// The reason why the stream has ended, if it has.
+    pub(crate) fn ended(&self) -> Option<Status> {
+        self.lock().ended()
+    }
+
     /// Ends the stream without telling the peer.
     pub(crate) fn fail(&self, status: Status) {
         let mut state = self.lock();

@@ -33,6 +33,9 @@ impl Ending {
         if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
             observed.reply(server, reply);
         }
+        if let Ok(reply) = result {
+            reply.context.release_response();
+        }
         match result {
             Ok(Reply { result: Err(status), .. }) | Err(status) => {
                 status.set_after_handler(handler_ran);

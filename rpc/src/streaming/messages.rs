@@ -14,6 +14,7 @@ use super::sender::{SenderState, StreamSender};
 use super::source::{Beside, Next, Source, SourceFn};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
+use crate::file::CallCheck;
 use crate::mux::{BatchControl, StreamCore};
 use crate::wire::Segments;
 use crate::{CallContext, Code, Status, load};
@@ -38,7 +39,7 @@ use crate::{CallContext, Code, Status, load};
 ///
 /// Each message may have an attachment, which is sent and received without a copy, as that of a call is. [`Self::attach`] adds them,
 /// and [`Self::with_attachments`] reads them. [`FileRange::into_stream`](crate::FileRange::into_stream) sends a file in that way, and
-/// [`Self::write_to`] receives one.
+/// [`Self::save_to`] receives one.
 ///
 /// # Timeouts and limits
 ///
@@ -99,6 +100,8 @@ pub struct Streaming<T> {
     pub(crate) batches: Option<BatchControl>,
     /// Set if these are serialized requests, which are copied out of the batches of this stream.
     pub(super) source: Option<Arc<Mutex<Streaming<MessageBatch>>>>,
+    /// Set if these are a handler's requests.
+    pub(super) call: Option<CallCheck>,
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
@@ -131,6 +134,7 @@ impl<T> Streaming<T> {
             sender: None,
             batches: None,
             source: None,
+            call: None,
         }
     }
 
@@ -183,14 +187,14 @@ impl<T> Streaming<T> {
 
     /// Ends with [`Code::ELOGOFF`] when the server begins to stop. For messages that may go on forever, for example
     /// because they tell of changes. Otherwise the server waits for them, up to its whole grace period.
-    pub fn until_stopping(mut self, context: &CallContext) -> Self
+    pub fn until_stopping(self, context: &CallContext) -> Self
     where
         T: 'static,
     {
         let mut stopping = context.stopping();
-        Self::attaching(move |beside, cx| match Pin::new(&mut stopping).poll(cx) {
+        self.adapt(move |messages, beside, cx| match Pin::new(&mut stopping).poll(cx) {
             Poll::Ready(()) => Poll::Ready(Some(Err(Status::new(Code::ELOGOFF, "the server is stopping")))),
-            Poll::Pending => self.poll_beside(beside, cx),
+            Poll::Pending => messages.poll_beside(beside, cx),
         })
     }
 
@@ -215,7 +219,14 @@ impl<T> Streaming<T> {
         let response = self.response.take();
         let late = self.late.take();
         let batches = self.batches.take();
-        Streaming { response, late, batches, ..Streaming::attaching(move |beside, cx| next(&mut self, beside, cx)) }
+        let call = self.call.take();
+        Streaming {
+            response,
+            late,
+            batches,
+            call,
+            ..Streaming::attaching(move |beside, cx| next(&mut self, beside, cx))
+        }
     }
 
     /// Like [`Self::adapt`], for a function that leaves a message as it is if its sender may write it itself.

@@ -10,19 +10,20 @@
 //! Other protocols have streams of their own, and `piped.rs` leads to them.
 
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use futures_core::Stream;
 use prost::Message;
 
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
-use crate::Status;
 use crate::call::decode::{Hold, StreamLimit, decode_streamed_request};
 use crate::call::interrupt::Interrupts;
-use crate::call::{CallContext, ResponseParts};
-use crate::mux::{BatchControl, Opening};
+use crate::call::{CallContext, Deadline, ResponseParts};
+use crate::mux::{BatchControl, Opening, StreamCore};
 use crate::wire::{MessageBuf, Segments};
+use crate::{Code, Status};
 
 /// The stream of a call whose method is declared with `stream`, for a [`Service`](crate::Service) that is written by hand.
 ///
@@ -50,6 +51,25 @@ pub struct ServedStream {
     carrier: Carrier,
     interrupts: Interrupts,
     hold: Option<Box<dyn Hold>>,
+    deadline: Deadline,
+    /// The requests have a weak reference, from which they learn that the call has been dropped.
+    running: Option<Arc<Running>>,
+}
+
+/// What tells whether a call is over, to a handler that has not been stopped.
+struct Running {
+    deadline: Deadline,
+    stream: Option<Arc<StreamCore>>,
+}
+
+impl Running {
+    fn check(this: &Weak<Self>) -> Result<(), Status> {
+        let this = this.upgrade().ok_or_else(|| Status::cancelled("the call is over"))?;
+        if this.deadline.is_expired(Instant::now()) {
+            return Err(Status::new(Code::ERPCTIMEDOUT, "the call's deadline has passed"));
+        }
+        this.stream.as_ref().and_then(|stream| stream.ended()).map_or(Ok(()), Err)
+    }
 }
 
 debug!(ServedStream);
@@ -77,13 +97,19 @@ impl ServedStream {
         let interrupts = Interrupts::of(context.extensions());
         let hold = context.extensions().get::<StreamLimit>().map(|limit| limit.0());
         if let Some(piped) = context.carrier::<Option<Piped>>().and_then(Option::take) {
-            return Ok(Self { carrier: Carrier::Piped(piped), interrupts, hold });
+            return Ok(Self {
+                carrier: Carrier::Piped(piped),
+                interrupts,
+                hold,
+                deadline: context.deadline(),
+                running: None,
+            });
         }
         let (stream, opening) = context.accept_and_go_on(|| MessageBuf::encode(&Out::default(), 0))?;
         stream.allow_passing();
         let (reader, writer) = ByteStream::new(stream).split();
         let carrier = Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) });
-        Ok(Self { carrier, interrupts, hold })
+        Ok(Self { carrier, interrupts, hold, deadline: context.deadline(), running: None })
     }
 
     pub(crate) fn batches(&self) -> Option<BatchControl> {
@@ -121,7 +147,15 @@ impl ServedStream {
                 })
             }),
         };
-        requests.unwrap_or_else(|| Streaming::iter([]))
+        let mut requests = requests.unwrap_or_else(|| Streaming::iter([]));
+        let stream = match &self.carrier {
+            Carrier::Brpc(stream) => Some(stream.writer.stream().clone()),
+            Carrier::Piped(_) => None,
+        };
+        let deadline = self.deadline;
+        let running = Arc::downgrade(self.running.get_or_insert_with(|| Arc::new(Running { deadline, stream })));
+        requests.call = Some(Arc::new(move || Running::check(&running)));
+        requests
     }
 
     /// Runs a handler that may read the client's messages. It is dropped if the client gives up.
@@ -162,6 +196,7 @@ impl ServedStream {
         context: &mut CallContext,
         messages: Streaming<Out>,
     ) -> Result<MessageBuf, Status> {
+        context.release_response();
         match self.carrier {
             Carrier::Brpc(mut stream) => {
                 stream.response.respond(&stream.writer.owner, || std::mem::take(&mut context.response))?;

@@ -1,0 +1,165 @@
+//! Files that change while they are read, disks that hang, and blocks that the server keeps.
+
+use std::fs::{self, File};
+use std::io::{Seek, Write};
+use std::os::unix::fs::FileExt;
+use std::sync::{Arc, Mutex, RwLock};
+use std::task::{Context, Poll, Waker};
+use std::time::UNIX_EPOCH;
+
+use testkit::{
+    block_on::block_on,
+    calls::bytes_of,
+    echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
+    wait::eventually,
+};
+use ucrpc::raw::wire::Segments;
+use ucrpc::transport::__private::os::IS_LINUX;
+use ucrpc::{CallContext, FileRange, FileTarget, GrpcCode, Reply, Server, ServerInterceptor, Status, Streaming};
+
+use super::system::{self, Step};
+use super::{MIB, Scene, assert_fails, content_of, file_of, joined, range};
+use crate::bed::Bed;
+
+/// Serves the range with the index that a request has in `sleep_ms`.
+struct Ranges(Vec<FileRange>);
+
+impl Echo for Ranges {
+    async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        cx.attach_file(self.0[request.sleep_ms as usize].clone()).await.map(|()| EchoResponse::default())
+    }
+
+    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        Ok(self.0[request.sleep_ms as usize].clone().into_stream())
+    }
+}
+
+fn serve(bed: &Bed, ranges: Vec<FileRange>) -> (Server, EchoClient) {
+    let server = bed.serve(Server::builder().service(EchoServer::new(Ranges(ranges))));
+    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    (server, client)
+}
+
+fn index(sleep_ms: u32) -> EchoRequest {
+    EchoRequest { sleep_ms, ..EchoRequest::default() }
+}
+
+pub fn a_stream_is_one_version_of_its_file(bed: &Bed) {
+    // No window lets the server read this far before the client does.
+    let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, MIB).repeat(24));
+    let (path, other) = (folder.path().join("model"), folder.path().join("other"));
+    fs::write(&path, &content).unwrap();
+    let file = File::options().write(true).open(&path).unwrap();
+    let download = |range: FileRange, change: &dyn Fn()| {
+        // On an old kernel, two writes within one tick of its clock would have the same time.
+        file.set_modified(UNIX_EPOCH).unwrap();
+        let (_server, client) = serve(bed, vec![range]);
+        let mut blocks = client.list(index(0)).blocking().unwrap().with_attachments();
+        let (_, first) = blocks.blocking_next().unwrap().unwrap();
+        change();
+        joined(blocks.attach()).map(|rest| [&first[..], &rest].concat())
+    };
+    let whole = || block_on(FileRange::open(&path, ..)).unwrap();
+    let part = || block_on(FileRange::open(&path, ..content.len() as u64)).unwrap();
+    let append = || file.write_all_at(b"more", file.metadata().unwrap().len()).unwrap();
+
+    assert!(download(whole().allow_changes(), &append).unwrap() == content);
+    assert_fails(download(whole(), &append), GrpcCode::Aborted, "allow_changes");
+    assert_fails(download(part(), &|| file.write_all_at(&content[..9], 0).unwrap()), GrpcCode::Aborted, "has changed");
+    let rename = || fs::write(&other, "new").and_then(|()| fs::rename(&other, &path)).unwrap();
+    assert!(download(part(), &rename).unwrap() == content);
+}
+
+pub fn only_a_block_with_an_end_may_be_read_beside_writes(bed: &Bed) {
+    let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, 2 * MIB));
+    fs::write(folder.path().join("store"), &content).unwrap();
+    let file = Arc::new(File::options().read(true).write(true).open(folder.path().join("store")).unwrap());
+    file.set_modified(UNIX_EPOCH).unwrap();
+    let (_server, client) =
+        serve(bed, vec![FileRange::new(file.clone(), ..), FileRange::new(file.clone(), 9..MIB as u64)]);
+    system::watch(folder.path(), move |_, _| file.write_all_at(b"other", 0).ok().and(None));
+
+    assert_fails(client.echo(index(0)).blocking(), GrpcCode::Aborted, "has changed");
+    assert!(client.echo(index(1)).blocking().unwrap().attachment() == &content[9..MIB]);
+}
+
+pub fn a_disk_that_hangs_delays_only_its_own_files(bed: &Bed) {
+    static SOUND: RwLock<()> = RwLock::new(());
+    let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, MIB));
+    let hung = Arc::new(File::options().read(true).write(true).create_new(true).open(folder.path().join("a")).unwrap());
+    hung.set_len(MIB as u64).unwrap();
+    let sound = File::from(rustix::fs::memfd_create("sound", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
+    sound.write_all_at(&content, 0).unwrap();
+    let (_server, client) = serve(bed, vec![FileRange::new(hung.clone(), ..MIB as u64), FileRange::new(sound, ..)]);
+
+    let (hang, (reads, has_read)) = (SOUND.write().unwrap(), std::sync::mpsc::channel());
+    system::watch(folder.path(), move |step, _| {
+        _ = (step == Step::Read).then(|| (reads.send(()), SOUND.read()));
+        None
+    });
+    // These take all threads of the disk, and all of the connection's share for it.
+    let calls: Vec<_> = (0..40).map(|_| client.echo(index(0)).into_future()).collect();
+    assert_eq!(has_read.iter().take(16).count(), 16);
+    assert!(*client.echo(index(1)).blocking().unwrap().attachment() == content);
+    assert!(joined(client.list(index(1)).blocking().unwrap()).unwrap() == content);
+
+    // A cancelled read leaves nothing in the disk's queue.
+    let again = Arc::new(hung.try_clone().unwrap());
+    let mut read = Box::pin(FileRange::new(again.clone(), ..MIB as u64).read());
+    assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    drop(read);
+    assert_eq!(Arc::strong_count(&again), 1);
+
+    drop(hang);
+    calls.into_iter().for_each(|call| assert_eq!(block_on(call).unwrap().attachment().len(), MIB));
+}
+
+pub fn a_cached_read_takes_no_other_thread(_: &Bed) {
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let (path, content) = (folder.path().join("sample"), bytes_of(1, 110 << 10));
+    fs::write(&path, &content).unwrap();
+    let read = async || FileRange::open(&path, ..).await?.read().await;
+    // The first read finds out what kind of disk this is.
+    assert!(block_on(read()).unwrap() == content);
+
+    static THREADS: RwLock<()> = RwLock::new(());
+    let _stopped = THREADS.write().unwrap();
+    system::watch(folder.path(), |_, _| THREADS.read().ok().and(None));
+    let first_poll = std::pin::pin!(read()).poll(&mut Context::from_waker(Waker::noop()));
+    assert_eq!(first_poll == Poll::Ready(Ok(content)), IS_LINUX);
+}
+
+pub fn an_interceptor_may_keep_blocks(bed: &Bed) {
+    struct Cache(Mutex<Vec<Segments>>);
+    impl ServerInterceptor for Cache {
+        fn reply(&self, reply: &mut Reply) {
+            self.0.lock().unwrap().push(reply.context.response.attachment.clone());
+        }
+    }
+    let ranges = Ranges(vec![FileRange::new(file_of(&bytes_of(1, MIB)), ..)]);
+    let server = bed.serve(Server::builder().interceptor(Cache(Mutex::default())).service(EchoServer::new(ranges)));
+    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    for _ in 0..40 {
+        assert_eq!(client.echo(index(0)).blocking().unwrap().attachment().len(), MIB);
+    }
+    eventually("no block counts", || ucrpc::raw::__private::file_bytes_held() == 0);
+}
+
+pub fn an_open_file_is_written_at_its_position_and_stays_locked(bed: &Bed) {
+    let scene = Scene::new(bed);
+    let mut file = Arc::new(file_of(&[]));
+    file.write_all(b"head").unwrap();
+    rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    for (start, end) in [(0, MIB + 1), (MIB + 1, 2 * MIB)] {
+        block_on(scene.download(start, Some(end)).save_to(FileTarget::at_position(file.clone()))).unwrap();
+    }
+    block_on(scene.download(0, Some(2)).save_to(FileTarget::at(file.clone(), 1).sync(true))).unwrap();
+    assert_eq!(file.stream_position().unwrap(), 4 + 2 * MIB as u64);
+    assert!(content_of(&file) == [b"h", &scene.content[..2], b"d", &scene.content[..2 * MIB]].concat());
+
+    // This error also shows that the lock is still there.
+    if IS_LINUX {
+        let blocks = scene.client.list(range(0, None)).blocking().unwrap();
+        assert_fails(block_on(blocks.write_to(&file, 0)), GrpcCode::FailedPrecondition, "FileTarget::at");
+    }
+}
