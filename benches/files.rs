@@ -1,4 +1,5 @@
-//! The example `files` next to `cp`, and under 32 clients of which one may be paused. `docs/dataloader.md` has the figures.
+//! The example `files` next to `cp` and to a handler with `pread`, the cost of a sync, and the example under 32 clients of which one may be
+//! paused. `docs/dataloader.md` has the figures.
 //!
 //! It needs 8 GiB below `TMPDIR`, and as much free memory, so that the file stays cached.
 
@@ -11,18 +12,23 @@ use std::{
     error::Error,
     fs::{self, File},
     io::Write,
-    path::Path,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
 use futures_util::{TryStreamExt, future::try_join_all, stream};
-use measure::{Case, Figures, Rounds, Sample, Worker, memory_kib, this_program};
+use measure::{Case, Figures, Rounds, Sample, Usage, Worker, memory_kib, this_program};
 use rustix::process::{Pid, Signal, kill_process};
-use ucrpc::{Channel, Status};
+use ucrpc::{CallContext, Channel, FileTarget, Server, Status, Streaming};
 
 use crate::{
-    example::api::{Range, files_client::FilesClient},
+    example::api::{
+        Block, Range,
+        files_client::FilesClient,
+        files_server::{Files, FilesServer},
+    },
     util::Options,
 };
 
@@ -48,6 +54,14 @@ fn main() -> Result<(), Failure> {
             measure::end_with_stdin();
             example::main()
         }
+        ["pread", address, folder] => {
+            measure::end_with_stdin();
+            let server = Server::builder().service(FilesServer::new(Pread(folder.into()))).listen(address).start()?;
+            println!("listening {}", server.address());
+            loop {
+                std::thread::park();
+            }
+        }
         ["get", ..] => example::main(),
         ["read", address, way] => {
             measure::end_with_stdin();
@@ -59,12 +73,20 @@ fn main() -> Result<(), Failure> {
 
 fn compare(options: &Options) -> Result<(), Failure> {
     let folder = tempfile::tempdir()?;
-    let (folder, block) = (folder.path(), testkit::calls::bytes_of(1, 1 << 20));
-    let mut file = File::create(folder.join(NAME))?;
-    (0..SIZE >> 20).try_for_each(|_| file.write_all(&block))?;
-    file.sync_all()?;
+    let folder = folder.path();
     println!("median (least to most) of {} alternating rounds", options.rounds);
+    compare_cached(options, folder)?;
+    compare_syncs(options, folder)?;
 
+    let crowds = TRANSPORTS
+        .into_iter()
+        .flat_map(|(transport, scheme)| WAYS.map(|way| (format!("crowd, {transport}, {way}"), scheme, way)));
+    let crowds: Vec<_> = crowds.filter(|(name, ..)| options.selects(name)).collect();
+    if options.selects("copy") || !crowds.is_empty() {
+        let (mut file, block) = (File::create(folder.join(NAME))?, testkit::calls::bytes_of(1, 1 << 20));
+        (0..SIZE >> 20).try_for_each(|_| file.write_all(&block))?;
+        file.sync_all()?;
+    }
     if options.selects("copy") {
         let sides = Case::new("", 1).with("cp", None);
         let mut case = TRANSPORTS.into_iter().fold(sides, |case, (name, scheme)| case.with(name, Some(scheme)));
@@ -75,11 +97,7 @@ fn compare(options: &Options) -> Result<(), Failure> {
             println!("copy of 4 GiB, {}: {time} s, {ratio} of cp's time", side.name);
         }
     }
-    for ((transport, scheme), way) in TRANSPORTS.into_iter().flat_map(|it| WAYS.map(|way| (it, way))) {
-        let name = format!("crowd, {transport}, {way}");
-        if !options.selects(&name) {
-            continue;
-        }
+    for (name, scheme, way) in crowds {
         let mut case = Case::new("", 1).with("all read", false).with("one paused", true);
         let measure = |pauses| crowd(folder, scheme, way, pauses).map_err(|error| error.to_string());
         Rounds::new(options.rounds).run([&mut case], |_, _, pauses| measure(*pauses));
@@ -93,9 +111,91 @@ fn compare(options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The handler that the example's cached reads are compared with. It blocks its dispatcher if a file is not cached.
+struct Pread(PathBuf);
+
+impl Files for Pread {
+    async fn read(&self, cx: &mut CallContext, range: Range) -> Result<Block, Status> {
+        let mut block = vec![0; (range.end() - range.start) as usize];
+        File::open(self.0.join(&range.name))?.read_exact_at(&mut block, range.start)?;
+        cx.set_attachment(block);
+        Ok(Block {})
+    }
+}
+
+fn compare_cached(options: &Options, folder: &Path) -> Result<(), Failure> {
+    for ((transport, scheme), len) in TRANSPORTS.into_iter().flat_map(|it| [(it, 8 << 10), (it, 110 << 10)]) {
+        let name = format!("cached, {transport}, {} KiB", len >> 10);
+        if !options.selects(&name) {
+            continue;
+        }
+        fs::write(folder.join("sample"), testkit::calls::bytes_of(1, len))?;
+        let mut case = Case::new("", 1).with("pread", "pread").with("the example", "serve");
+        let measure = |role| cached(role, folder, scheme, len as u64).map_err(|error| error.to_string());
+        Rounds::new(options.rounds).run([&mut case], |_, _, role| measure(*role));
+        for side in &case.sides {
+            side.error().map_or(Ok(()), Err)?;
+            let (time, ratio) = (spread(&side.sample("us")), spread(&side.ratios(&case.sides[0], "us")));
+            println!("{name}, {}: {time} us of the server's CPU time for a call, {ratio} of pread's", side.name);
+        }
+    }
+    Ok(())
+}
+
+/// Measures the server's CPU time for calls that read a whole small file, one after the other.
+#[tokio::main]
+async fn cached(role: &str, folder: &Path, scheme: &str, len: u64) -> Result<Figures, Failure> {
+    const CALLS: u32 = 5000;
+    let (server, address) = start(role, folder, scheme)?;
+    let files = connect(&address).await?;
+    let read = async |calls| {
+        for _ in 0..calls {
+            files.read(Range { name: "sample".to_owned(), start: 0, end: Some(len) }).await?;
+        }
+        Ok::<_, Status>(Usage::of(&server.id().to_string()))
+    };
+    let before = read(CALLS / 10).await?;
+    let used = read(CALLS).await?.since(before);
+    Ok([("us".to_owned(), used.cpu.as_secs_f64() * 1e6 / f64::from(CALLS))].into())
+}
+
+fn compare_syncs(options: &Options, folder: &Path) -> Result<(), Failure> {
+    for (name, len, turns) in [("sync, 4 KiB", 4 << 10, 100), ("sync, 4 GiB", SIZE as usize, 1)] {
+        if !options.selects(name) {
+            continue;
+        }
+        let mut case = Case::new("", 1).with("without", false).with("with", true);
+        let measure = |syncs| replace(&folder.join("saved"), len, turns, syncs).map_err(|error| error.to_string());
+        Rounds::new(options.rounds).run([&mut case], |_, _, syncs| measure(*syncs));
+        for side in &case.sides {
+            side.error().map_or(Ok(()), Err)?;
+            println!("{name}, {}: {} ms", side.name, spread(&side.sample("ms")));
+        }
+    }
+    Ok(())
+}
+
+/// Times the saving of a new file from memory.
+#[tokio::main]
+async fn replace(path: &Path, len: usize, turns: u32, syncs: bool) -> Result<Figures, Failure> {
+    let (block, mut time) = (testkit::calls::bytes_of(1, len.min(1 << 20)), Duration::ZERO);
+    for _ in 0..turns {
+        let blocks = Streaming::iter(std::iter::repeat_n(Ok(((), block.clone())), len / block.len())).attach();
+        let started = Instant::now();
+        blocks.save_to(FileTarget::replace(path).await?.sync(syncs)).await?;
+        time += started.elapsed();
+        fs::remove_file(path)?;
+    }
+    Ok([("ms".to_owned(), time.as_secs_f64() * 1e3 / f64::from(turns))].into())
+}
+
 /// Starts the example's server, and returns its address with this scheme.
 fn serve(folder: &Path, scheme: &str) -> Result<(Worker, String), Failure> {
-    let mut server = Worker::start(this_program(&["serve", "auto://127.0.0.1:0"]).arg(folder))?;
+    start("serve", folder, scheme)
+}
+
+fn start(role: &str, folder: &Path, scheme: &str) -> Result<(Worker, String), Failure> {
+    let mut server = Worker::start(this_program(&[role, "auto://127.0.0.1:0"]).arg(folder))?;
     let address = server.line(Duration::ZERO)?.replace("listening auto", scheme);
     Ok((server, address))
 }
@@ -113,6 +213,8 @@ fn copy(folder: &Path, scheme: Option<&str>) -> Result<Figures, Failure> {
     };
     let started = Instant::now();
     let output = command.arg(&target).output()?;
+    // The example syncs its copy.
+    File::open(&target)?.sync_all()?;
     let time = started.elapsed();
     if !output.status.success() || fs::metadata(&target)?.len() != SIZE {
         return Err(format!("the copy has failed: {output:?}").into());
