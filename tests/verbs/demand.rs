@@ -111,7 +111,7 @@ fn logging_dispatcher() -> Dispatcher {
 }
 
 async fn serve_on_one_dispatcher() {
-    let server = Server::builder().on(&logging_dispatcher()).service(EchoServer::new(Store::default()));
+    let server = Server::builder().on(logging_dispatcher()).service(EchoServer::new(Store::default()));
     let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
     println!("listening on {}", server.address());
     tokio::task::spawn_blocking(child::parent_line).await.expect("no panic");
