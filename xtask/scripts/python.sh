@@ -4,6 +4,7 @@
 # python.sh newest-build: after build, installs that wheel in python/target/newest, with the latest libraries. The interpreter is
 #   NEWEST_PYTHON, by default conda-forge's.
 # python.sh newest [ARGUMENT...]: runs the tests there that depend most on the interpreter. With UCRPC_LONG=1, it runs all tests.
+# python.sh oldest [ARGUMENT...]: runs the tests that depend most on NumPy with the oldest one that the wheel allows.
 # python.sh uvloop [ARGUMENT...]: runs the tests of asyncio again, with uvloop in all processes. With UCRPC_LONG=1, it runs all tests.
 # python.sh free-threaded [ARGUMENT...]: after build, installs a wheel for free-threaded Python in python/target/free-threaded, and runs
 #   the tests that need it. The interpreter is FREE_THREADED_PYTHON, by default conda-forge's.
@@ -74,7 +75,7 @@ test)
 newest-build)
     bin=$out/newest/bin
     test -x "$bin/pip" || "${NEWEST_PYTHON:-../target/tools/python-newest/bin/python}" -m venv "$out/newest"
-    pip_install --constraint tests/requirements.txt fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec opentelemetry-sdk \
+    pip_install --constraint tests/requirements.txt attrs fastapi gevent grpcio-tools hypothesis ml_dtypes msgspec opentelemetry-sdk \
         mypy protobuf pyarrow pytest-xdist types-protobuf uvloop
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     ;;
@@ -84,6 +85,13 @@ newest)
         set -- test_annotations.py test_arrays.py test_handlers.py test_manual.py test_objects.py test_pydantic.py test_typed.py -k 'not tcp' "$@"
     fi
     exec "$out/newest/bin/python" -m pytest --quiet --numprocesses=2 --dist=worksteal "$@"
+    ;;
+oldest)
+    floor=$(sed -n 's/.*"numpy>=\([0-9.]*\)".*/\1/p' pyproject.toml)
+    test -d "$out/numpy-$floor" || pip_install --no-compile --no-deps --target "$out/numpy-$floor" "numpy==$floor"
+    cd tests
+    PYTHONPATH=$out/numpy-$floor exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
+        test_arrays.py test_arrow.py test_right_values.py test_typed.py -k 'not shm and not ucx and not unix' "$@"
     ;;
 uvloop)
     cd tests
@@ -171,7 +179,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, test, newest-build, newest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, nixl-build, nixl, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, test, newest-build, newest, oldest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, nixl-build, nixl, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac
