@@ -207,3 +207,15 @@ def test_a_file_of_protobufs_folder_that_its_package_lacks_is_embedded(tmp_path:
     (tmp_path / "google/protobuf/extra.proto").write_text('syntax = "proto3"; message M { string name = 1; }')
     run(sys.executable, "-m", "ucrpc.gen", "-I.", "google/protobuf/extra.proto", "-o", "extra_rpc.py", cwd=tmp_path)
     run(sys.executable, "-c", "import extra_rpc; assert extra_rpc.M(name='a').name == 'a'", cwd=tmp_path)
+
+
+def test_a_module_that_would_repeat_a_write_is_refused(tmp_path: Path) -> None:
+    method = "rpc Put(Key) returns (Key) { option idempotency_level = IDEMPOTENT; }"
+    (tmp_path / "old.proto").write_text(f'syntax = "proto3"; message Key {{}} service Store {{ {method} }}')
+    run(sys.executable, "-m", "ucrpc.gen", "old.proto", cwd=tmp_path)
+    run(sys.executable, "-c", "import old_rpc", cwd=tmp_path)
+
+    module = tmp_path / "old_rpc.py"
+    module.write_text(module.read_text().replace("Key, Key)", "Key, Key, repeatable=True)"))
+    done = subprocess.run([sys.executable, module], capture_output=True, text=True, check=False)
+    assert "ImportError: this module would repeat Store/Put" in done.stderr

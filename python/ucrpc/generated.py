@@ -128,6 +128,20 @@ class Rpc(Generic[Q, R]):
     server_streaming: bool = False
     repeatable: bool = False
 
+    def __post_init__(self) -> None:
+        if not self.repeatable:
+            return
+        try:
+            options = descriptor_pool.Default().FindMethodByName(self.path.replace("/", ".")).GetOptions()
+        except KeyError:
+            # Other generated code has added a version of the file with the same messages, and without this method.
+            return
+        if options.idempotency_level != descriptor_pb2.MethodOptions.NO_SIDE_EFFECTS:
+            raise ImportError(
+                f"this module would repeat {self.path}, which has side effects: "
+                "generate it again with `python -m ucrpc.gen`"
+            )
+
     def _encode(self, request: Q) -> bytes:
         return _serialize(request, self.request)
 
