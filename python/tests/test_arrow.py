@@ -87,6 +87,10 @@ class Data:
     def count(self, values: Iterable[pa.RecordBatch]) -> int:
         return sum(it.num_rows for it in values if is_received(it))
 
+    def scan(self, count: int) -> Iterator[pa.RecordBatch]:
+        reader: Iterator[Any] = pa.RecordBatchReader.from_batches(MIXED.schema, [MIXED] * count)
+        return reader
+
     def reuse(self) -> Iterator[pa.RecordBatch]:
         column = np.zeros(1 << 14)
         for value in range(20):
@@ -140,6 +144,12 @@ def test_streams_keep_everything(channel: ucrpc.Channel) -> None:
     assert_same([shards[0].rows, shards[2].rows], [MIXED] * 2)
     assert [(it.mask.sum(), it.mask.flags.writeable) for it in shards] == [(0, True), (1, True), (3, True)]
     assert shards[2].rows.column(0).buffers()[1].address % 8 == 0
+
+
+def test_a_reader_without_batches_sends_its_schema(channel: ucrpc.Channel) -> None:
+    remote = channel.proxy(Data, "test.Data")
+    assert_same(remote.scan(0), [MIXED.slice(5)])
+    assert_same(remote.scan(2), [MIXED] * 2)
 
 
 def test_arrow_on_asyncio(transport: str) -> None:

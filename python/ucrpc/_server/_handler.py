@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias, TypeVar
 
 from .. import _native
-from .._arrays import _device, _ndarrays
+from .._arrays import _arrow, _device, _ndarrays
 from .._arrays._layout import Malformed
 from .._codec._stream_items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
 from .._core import _metadata
@@ -187,6 +187,7 @@ class Handler:
         return response
 
     async def _stream(self, result: Any, call: ServerCall, runner: Runner) -> None:
+        result = _arrow.with_schema(result)
         items: Any = aiter(result) if self.is_async and isinstance(result, AsyncIterable) else iter(result)
         iterator: Any = items if self.is_async and isinstance(items, AsyncIterable) else as_async(items)
 
