@@ -201,7 +201,7 @@ class Scaled:
             self.values = self.values * 2
 
 
-def test_a_post_init_must_keep_a_tensor():
+def test_a_tensor_that_a_post_init_changes_arrives_as_it_was_sent():
     service = ucrpc.Service("test.Scales")
 
     @service.method
@@ -210,10 +210,9 @@ def test_a_post_init_must_keep_a_tensor():
 
     with ucrpc.Server("tcp://127.0.0.1:0", service) as server, ucrpc.Channel(server.address, timeout=60) as channel:
         assert channel.bind(first)(Scaled(full(1), "none")) == 1
-        for step in ("in place", "anew"):
-            with pytest.raises(ucrpc.InvalidArgument, match=r"changes Scaled\.values"):
-                channel.bind(first)(sent := Scaled(full(1), step))
-            assert holds(sent.values, 2)
+        assert channel.bind(first)(Scaled(full(1), "anew")) == 2
+        sent = Scaled(full(1), "in place")
+        assert channel.bind(first)(sent) == 2 and holds(sent.values, 2)
 
 
 @pytest.mark.parametrize("cut", [slice(None), slice(5, None)], ids=["same", "part"])

@@ -229,8 +229,8 @@ def test_a_refusal_names_the_place_and_no_value() -> None:
 
     with Remote(Command) as remote, pytest.raises(ucrpc.InvalidArgument) as caught:
         remote.echo(Command(actions=[Pause(request="a"), Abort(request="secret")]))
-    assert "Command.actions[...] has the type Abort, and would get Pause" in caught.value.message
-    assert caught.value.did_not_run and "secret" not in caught.value.message
+    assert "Command.actions has the type Abort, and would get Pause" in caught.value.message
+    assert not remote.got and "secret" not in caught.value.message
 
 
 @pytest.mark.usefixtures("size")
@@ -252,7 +252,7 @@ def test_a_call_by_name_is_refused_only_for_an_argument_that_becomes_the_model_a
         by_name = ucrpc.Channel(server.address, timeout=PATIENCE).bind("test.Prompts/texts")
         sent = Prompt(text="a")
         assert by_name(x=np.ones(1), typed={"all": {"a": [{"text": "b"}]}}, plain=sent) == ["<s>a", "<s>b"]
-        with pytest.raises(ucrpc.InvalidArgument, match=r"'typed' of .* would not arrive as it is"):
+        with pytest.raises(ucrpc.InvalidArgument, match=r"'typed' would not arrive as it is"):
             by_name(x=np.ones(1), typed=Prompts({"a": [sent]}), plain={"text": "b"})
 
 
@@ -264,7 +264,7 @@ def test_an_extra_field_replaces_no_field() -> None:
         harmless = Sampling.model_validate({"topK": 2, "seed": 7})
         assert remote.echo(harmless) == harmless
         for fields in ({"topK": 2, "top_k": 9}, {"top_k": 9}):
-            with pytest.raises(ucrpc.InvalidArgument, match=r"would replace Sampling\.top_k"):
+            with pytest.raises(ucrpc.InvalidArgument, match=r"changes Sampling\.top_k"):
                 remote.echo(Sampling.model_validate(fields))
 
 

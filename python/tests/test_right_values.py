@@ -3,15 +3,18 @@
 import collections
 import contextlib
 import dataclasses
+import datetime
+import decimal
 import functools
 import itertools
 import random
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from pathlib import Path
+from typing import Annotated, Any, Generic, TypeVar
 
+import attrs
 import msgspec
 import numpy as np
 import pydantic
@@ -85,6 +88,35 @@ def with_attributes(value: T, **attributes: Any) -> T:
     return value
 
 
+class Password(str):
+    def __str__(self) -> str:
+        return "***"
+
+
+class History(list[int]):
+    pass
+
+
+class Journal(pydantic.BaseModel):
+    days: list[int]
+
+
+class Rounded(pydantic.BaseModel):
+    value: Annotated[float, pydantic.PlainSerializer(lambda it: round(it, 1))]
+
+
+class Envelope(pydantic.BaseModel):
+    content: Any = None
+    notes: list[str] = pydantic.Field(default_factory=list, exclude=True)
+
+
+def with_note(envelope: Envelope) -> Envelope:
+    envelope.notes.append("a")
+    return envelope
+
+
+NOON = datetime.datetime(2027, 10, 31, 12)
+PRICE = decimal.Decimal("1.10")
 MERGED = "two keys of a dictionary would become one"
 ROUNDED = "cannot hold"
 
@@ -119,6 +151,23 @@ ROUNDED = "cannot hold"
         (np.float64, ODD, ROUNDED),
         (np.float32, 2**24 + 1, ROUNDED),
         (np.float32, 0.1, ROUNDED),
+        (dict[str, Any], {"price": PRICE}, "Decimal would become a str"),
+        (Box[Any], Box([NOON]), "datetime would become a str"),
+        (Envelope, Envelope(content={"a": ID}), "UUID would become a str"),
+        (Any, [{1}], "set would become a list"),
+        (dict, {Path("a"): 1}, "Path would become"),
+        (set[Any], {PRICE}, "Decimal would become a str"),
+        (str, Password("eight ch"), "Password would become a str"),
+        (dict[str, int], {Password("a"): 1}, "Password would become"),
+        (list[int], with_attributes(History(), owner="a"), "attribute 'owner' of History"),
+        (Journal, Journal.model_construct(days=with_attributes(History(), owner="a")), "attribute 'owner' of History"),
+        (Any, Prompt(["a"]), "attribute 'lengths' of Prompt"),
+        (Envelope, Envelope(content=Prompt(["a"])), "attribute '_lock' of Prompt"),
+        (Envelope, with_note(Envelope()), "attribute 'notes' of Envelope"),
+        (Rounded, Rounded(value=0.25), "changes Rounded.value"),
+        (datetime.datetime, NOON.replace(fold=1), "hour that repeats"),
+        (dict[datetime.datetime, int], {NOON.replace(fold=1): 1}, "hour that repeats"),
+        (datetime.time, datetime.time(tzinfo=datetime.timezone(datetime.timedelta(seconds=61))), "lose its seconds"),
     ],
 )
 @pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
@@ -144,6 +193,12 @@ def test_a_value_that_would_change_fails_its_call(hint: Any, sent: Any, text: st
         (np.float32, 3),
         (Box[int], Box[int](1)),
         (Slotted, Slotted(1)),
+        (Box[decimal.Decimal], Box(PRICE)),
+        (set[Path], {Path("a"), Path("b")}),
+        (list[int], History([1])),
+        (datetime.datetime, NOON.replace(tzinfo=datetime.UTC, fold=1)),
+        (Rounded, Rounded(value=0.5)),
+        (Envelope, Envelope()),
         (Renamed, Renamed(2, {0.5: "a"})),
     ],
 )
@@ -160,9 +215,17 @@ def test_derived_attributes_are_derived_again() -> None:
         assert (got.text, got.lengths.tolist(), got.uses) == ("a b", [1, 1], 0)
 
         sent.words.reverse()
-        with pytest.raises(ucrpc.InvalidArgument, match=r"changes Prompt\.words"):
-            remote.echo(sent)
-        assert sent.words == ["b", "a"]
+        assert remote.echo(sent).words == sent.words == ["b", "a"]
+
+
+def test_a_subclass_of_an_array_is_refused_unless_it_only_maps_a_file(tmp_path: Path) -> None:
+    class Meters(np.ndarray[Any, Any]):
+        pass
+
+    with Remote(Array) as remote:
+        with pytest.raises(TypeError, match="Meters would become a plain array"):
+            remote.echo(np.ones(1).view(Meters))
+        assert remote.echo(np.memmap(tmp_path / "zeros", "uint8", "w+", shape=2)).tolist() == [0, 0]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -212,46 +275,89 @@ class Checkpoint:
     state: dict[str, Array]
 
 
+@dataclasses.dataclass
+class Mixture:
+    weights: list[float]
+    id: uuid.UUID = dataclasses.field(init=False)
+
+    def __post_init__(self) -> None:
+        if min(self.weights) < 0:
+            raise ValueError("a weight is negative")
+        self.weights = [it / sum(self.weights) for it in self.weights]
+        self.id = uuid.uuid4()
+
+
+@dataclasses.dataclass
+class Schedule:
+    timers: tuple[Timer, ...]
+
+    def __post_init__(self) -> None:
+        self.timers = (*self.timers, Timer(2))
+
+
+@attrs.define
+class Account:
+    _balance: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self._balance += 1
+
+
 @pytest.mark.parametrize(
-    ("hint", "sent", "field"),
+    ("hint", "sent"),
     [
-        (Timer, Timer(1), "Timer.ms"),
-        (dict[str, list[Timer | None]], {"a": [None, Timer(0), Timer(1)]}, "Timer.ms"),
-        (frozenset[Timer], frozenset([Timer(1)]), "Timer.ms"),
-        (list[Timer], collections.deque([Timer(1)]), "Timer.ms"),
-        (Box[Timer], Box(Timer(1)), "Timer.ms"),
-        (Trail, Trail([]), "Trail.steps"),
-        (Journey, Journey(trail=Trail([])), "Trail.steps"),
-        (Image, Image(np.ones(100_000)), "Image.pixels"),
-        (User, with_attributes(User("a"), name="A"), "User.name"),
+        (Timer, Timer(1)),
+        (dict[str, list[Timer | None]], {"a": [None, Timer(0), Timer(1)]}),
+        (dict[float, Timer], {1.0: Timer(1)}),
+        (tuple[int, frozenset[Timer]], (1, frozenset([Timer(1)]))),
+        (Box[Timer], Box(Timer(1))),
+        (Trail, Trail([])),
+        (Journey, Journey(trail=Trail([]))),
+        (Image, Image(np.ones(100_000))),
+        (User, with_attributes(User("a", 1.0), name="A")),
+        (list[Mixture], [Mixture([0.1 * it, 0.2, 0.7, 1 / 3]) for it in range(50)]),
+        (Schedule, Schedule((Timer(1),))),
+        (Account, Account(7)),
     ],
 )
-def test_a_post_init_that_changes_a_field_fails_the_call(hint: Any, sent: Any, field: str) -> None:
+def test_a_field_that_a_hook_changes_again_gets_the_value_that_was_sent(hint: Any, sent: Any) -> None:
     before = repr(sent)
     with Remote(hint) as remote:
-        with pytest.raises(ucrpc.InvalidArgument, match=f"changes {field}: make it keep"):
-            remote.echo(sent)
-        with pytest.raises(ucrpc.InvalidArgument, match="__post_init__"):
-            remote.channel.bind("test.Models/echo")(value=sent)
-        assert not remote.got
-
-        remote.got.append(sent)
-        with pytest.raises(ucrpc.Internal, match=f"changes {field}"):
-            remote.give()
-    assert repr(sent) == before
+        remote.channel.bind("test.Models/echo")(value=sent)
+        results = [remote.echo(sent), *remote.stream(sent)]
+    assert list(map(repr, [sent, *results, *remote.got])) == [before] * 5
 
 
-def test_a_post_init_that_keeps_its_own_values_passes() -> None:
-    sent = User("Ada", 2, np.array([np.nan, 2]), frozenset([8, 0, 16]), (Timer(1), {3}, float("nan")))
+def test_a_hook_checks_each_value_and_completes_a_dictionary() -> None:
+    with Remote(Mixture) as remote:
+        with pytest.raises(ucrpc.InvalidArgument, match="a weight is negative"):
+            remote.echo(with_attributes(Mixture([1]), weights=[-1.0]))
+        assert remote.echo({"weights": [1, 3], "id": ID}).weights == [0.25, 0.75]
+
+
+def test_what_a_hook_leaves_alone_arrives_as_its_annotation_says() -> None:
+    sent = User("Ada", 2, np.array([np.nan, 2]), frozenset([8, 0, 16]), (Timer(1), float("nan")))
     with Remote(User) as remote:
         got = remote.echo(sent)
         assert (got.name, got.weight, got.scores[1], got.groups) == ("ada", 2, 1, sent.groups)
-        assert got.note[:2] == [{"ms": 1000}, [3]]
-        assert remote.channel.bind("test.Models/echo")(value=User("Ada"))["name"] == "ada"
+        assert got.note[0] == {"ms": 1000}
         assert remote.channel.bind("test.Models/echo")(value={"name": "Ada"})["name"] == "ada"
 
     with Remote(Any) as remote:
         assert remote.echo(Timer(1)) == remote.channel.bind("test.Models/echo")(value=Timer(1)) == {"ms": 1000}
+
+
+def test_a_hook_does_not_change_the_memory_of_into() -> None:
+    own = np.zeros(4)
+    service = ucrpc.Service("test.Images")
+
+    @service.method(into=lambda: {"image": {"pixels": own}})
+    def load(image: Image) -> bool:
+        return image.pixels is own
+
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+        assert ucrpc.Channel(server.address, timeout=PATIENCE).bind(load)(Image(np.ones(4)))
+    assert own.tolist() == [0.5] * 4
 
 
 def test_arrays_beside_a_post_init_arrive() -> None:
@@ -268,46 +374,48 @@ class Job(pydantic.BaseModel):
     _tenant: str | None = None
     _owner: str = pydantic.PrivateAttr()
     _length: int = 0
-    _serial: uuid.UUID = ID
-    _seen: list[str] = pydantic.PrivateAttr()
+    _seen: list[str] = pydantic.PrivateAttr(default_factory=list)
     _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
-    _cache: dict[str, int] = pydantic.PrivateAttr(default_factory=dict)
-    _made: float = pydantic.PrivateAttr(default_factory=time.time)
 
     def model_post_init(self, context: Any) -> None:
         self._length = len(self.name)
-        self._serial = uuid.uuid4()
-        self._seen = []
 
 
 class Queue(pydantic.BaseModel):
     jobs: dict[str, list[Job]]
 
 
-@pytest.mark.parametrize(("name", "other"), [("_tenant", "a"), ("_owner", "a"), ("_length", 7)])
+@pytest.mark.parametrize(("name", "other"), [("_tenant", "a"), ("_owner", "a"), ("_length", 7), ("_seen", ["a"])])
 def test_a_private_attribute_that_would_be_lost_fails_the_call(name: str, other: Any) -> None:
     job = with_attributes(Job(name="a"), **{name: other})
     for hint, sent in [(Job, job), (Queue, Queue(jobs={"a": [Job(name="b"), job]}))]:
         with Remote(hint) as remote:
-            with pytest.raises(ucrpc.InvalidArgument, match=f"private attribute '{name}' of Job"):
+            with pytest.raises(ucrpc.InvalidArgument, match=f"attribute '{name}' of Job"):
                 remote.echo(sent)
             with pytest.raises(ucrpc.InvalidArgument, match="would not arrive as it is"):
                 remote.channel.bind("test.Models/echo")(value=sent)
             assert not remote.got
 
             remote.got.append(sent)
-            with pytest.raises(ucrpc.Internal, match=f"private attribute '{name}' of Job"):
+            with pytest.raises(ucrpc.Internal, match=f"attribute '{name}' of Job"):
                 remote.give()
 
 
-def test_private_caches_locks_and_fresh_values_are_made_again() -> None:
+def test_locks_and_derived_private_attributes_are_made_again() -> None:
     sent = Job(name="abc")
-    sent._cache["a"] = 1
-    sent._seen.append("a")
     with Remote(Job) as remote, sent._lock:
         got = remote.echo(sent)
-        assert (got._length, got._cache, got._seen, got._lock.locked()) == (3, {}, [], False)
+        assert (got._length, got._seen, got._lock.locked()) == (3, [], False)
         assert remote.channel.bind("test.Models/echo")(value=sent) == {"name": "abc"}
+
+
+def test_no_digest_leaves_of_a_secret_that_no_receiver_could_make() -> None:
+    class Login(pydantic.BaseModel):
+        _password: str = ""
+
+    with Remote(Login) as remote, pytest.raises(ucrpc.InvalidArgument, match="'_password' of Login") as caught:
+        remote.echo(with_attributes(Login(), _password="secret"))
+    assert caught.value.did_not_run
 
 
 @pytest.mark.usefixtures("size")

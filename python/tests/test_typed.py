@@ -5,10 +5,11 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import itertools
 import json
 import os
 import uuid
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, TypedDict
 
@@ -76,13 +77,13 @@ HINTS: list[Any] = [
     int | float | str | bool | None,
     dict[Level, frozenset[Mode]],
     dict[int, tuple[int, Literal["a", "b"]]],
-    tuple[uuid.UUID, datetime.datetime],
     Usage,
     list[Sampling | None],
     Prompt,
 ]
 CASES: list[tuple[Any, st.SearchStrategy[Any]]] = [
     *((hint, st.from_type(hint)) for hint in HINTS),
+    (tuple[uuid.UUID, datetime.datetime], st.tuples(st.uuids(), st.datetimes().map(lambda it: it.replace(fold=0)))),
     (Tree, st.builds(Tree, WEIGHTS, st.lists(st.builds(Tree, st.none() | WEIGHTS, st.just([])), max_size=3))),
     (tuple[Path, np.float32], st.tuples(st.just(Path("a/b")), st.floats(width=32).map(np.float32))),
 ]
@@ -222,3 +223,33 @@ def test_every_item_of_a_list_is_checked_and_converted() -> None:
         for wrong in ([1, True], [1, "2"], [None, 1], {}):
             with pytest.raises(ucrpc.InvalidArgument, match="'tokens' does not fit"):
                 remote(wrong, [])
+
+
+def test_a_second_pass_over_an_iterable_fails_and_one_over_an_iterator_continues() -> None:
+    passes = ucrpc.Service("test.Passes")
+
+    @passes.method
+    def shares(weights: Iterable[float]) -> list[float]:
+        total = sum(weights)
+        return [it / total for it in weights]
+
+    @passes.method
+    async def again(weights: AsyncIterable[float]) -> list[float]:
+        return [it async for it in weights] + [it async for it in weights]
+
+    @passes.method
+    def rest(weights: Iterable[float]) -> list[float]:
+        next(iterator := iter(weights))
+        return list(iterator)
+
+    @passes.method
+    def pairs(weights: Iterator[float]) -> list[list[float]]:
+        return list(iter(lambda: list(itertools.islice(weights, 2)), []))
+
+    with ucrpc.Server("tcp://127.0.0.1:0", passes) as server:
+        channel: Any = ucrpc.Channel(server.address, timeout=PATIENCE)
+        for method in (shares, again):
+            with pytest.raises(ucrpc.Internal, match="reads the stream 'weights' twice: annotate it as list"):
+                channel.bind(method)([1.0, 3.0])
+        assert channel.bind(rest)([1, 2, 3]) == [2, 3]
+        assert channel.bind(pairs)([1, 2, 3]) == [[1, 2], [3]]

@@ -147,13 +147,19 @@ impl<'py> Encoder<'py> {
         }
     }
 
-    fn simplify(&mut self, value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    /// Notes the class of a value, and returns the function that replaces its instances.
+    fn simplifier_of(&mut self, value: &Bound<'py, PyAny>) -> PyResult<&Bound<'py, PyAny>> {
         let (_, function) = match self.simplifiers.entry(value.get_type_ptr().addr()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
                 new.insert((value.get_type(), callback::call(&self.simplifier, (value.get_type(),))?))
             }
         };
+        Ok(function)
+    }
+
+    fn simplify(&mut self, value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        let function = self.simplifier_of(value)?;
         match exactly::<Fields>(function) {
             Some(fields) => fields.get().__call__(value),
             None => callback::call(function, (value,)),
@@ -198,15 +204,18 @@ impl<'py> Encoder<'py> {
 
         self.has_other_keys = true;
         let texts = PySet::empty(dict.py())?;
-        for (key, _) in members.iter_mut() {
+        for at in outer..self.members.len() {
+            let mut key = self.members[at].0.clone();
             if key.is_exact_instance_of::<PyInt>() {
-                *key = key.str()?.into_any();
+                key = key.str()?.into_any();
             } else if !key.is_exact_instance_of::<PyString>() {
-                *key = callback::call(&self.key_text, (&*key,))?;
+                self.simplifier_of(&key)?;
+                key = callback::call(&self.key_text, (key,))?;
             }
-            texts.add(&*key)?;
+            texts.add(&key)?;
+            self.members[at].0 = key;
         }
-        if texts.len() < members.len() {
+        if texts.len() < self.members.len() - outer {
             return Err(refusal(dict.py(), "two keys of a dictionary would become one: send keys of one type")?);
         }
         Ok(())
@@ -254,8 +263,10 @@ impl<'py> Encoder<'py> {
     }
 }
 
-/// The message, the arrays that it refers to, and whether any key was no exact string. An array in a top-level dictionary has its key
-/// as its name.
+/// The message, the arrays that it refers to, whether any key was no exact string, and the classes that `simplifier` has got.
+type Encoded<'py> = (Bound<'py, PyBytes>, Bound<'py, PyDict>, bool, Bound<'py, PyTuple>);
+
+/// Encodes a value. An array in a top-level dictionary has its key as its name.
 ///
 /// `simplifier` gets each class that is not exactly one of JSON's types, `bytes` or NumPy's array, and returns a function that replaces
 /// its instances. `key_text` replaces keys other than strings and integers.
@@ -269,7 +280,7 @@ pub(crate) fn encode<'py>(
     key_text: Bound<'py, PyAny>,
     packs: bool,
     is_request: bool,
-) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyDict>, bool)> {
+) -> PyResult<Encoded<'py>> {
     let py = value.py();
     let text = Vec::with_capacity(256);
     let mut encoder = Encoder {
@@ -289,11 +300,16 @@ pub(crate) fn encode<'py>(
     };
     encoder.write(value)?;
 
-    let Encoder { text, packer, arrays, has_other_keys, .. } = encoder;
+    let Encoder { text, packer, arrays, has_other_keys, simplifiers, .. } = encoder;
     let message = match packer.map(|packer| packer.finish(py, &text)).transpose()?.flatten() {
         Some(message) => message,
         None if packs && is_request => join(py, &[READS_PACKED, &text])?,
         None => PyBytes::new(py, &text),
     };
-    Ok((message, arrays, has_other_keys))
+    let classes = if simplifiers.is_empty() {
+        PyTuple::empty(py)
+    } else {
+        PyTuple::new(py, simplifiers.values().map(|(class, _)| class))?
+    };
+    Ok((message, arrays, has_other_keys, classes))
 }

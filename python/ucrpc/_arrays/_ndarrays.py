@@ -25,6 +25,8 @@ def to_array(value: Any, is_target: bool = False) -> Array:
     if isinstance(value, np.ndarray | np.generic):
         if hasattr(value, "mask"):
             raise TypeError("a masked array would lose its mask: send its data and its mask as two arrays")
+        if not (isinstance(value, np.generic) or type(value) in (np.memmap, _dlpack.ExtendedArray)):
+            raise TypeError(f"a {type(value).__name__} would become a plain array: send np.asarray(value)")
         return np.asarray(value)
     try:
         return np.asarray(memoryview(value))

@@ -6,9 +6,10 @@ import inspect
 import math
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import AsyncIterable, Callable, Iterable
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from .. import _native
@@ -17,11 +18,11 @@ from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._core._errors import Internal, InvalidArgument, RpcError
 from .._core._logging import log
-from . import _json, _stream_hints, _unset, _values
+from . import _arrival, _json, _notes, _stream_hints, _unset
 from ._decorators import is_generator, signature_of
 from ._stream_items import Encoded
 from ._unset import NOTHING, Unset
-from ._validation import ENDS_OF_FLAGS, Validation, encode_by_name, flags_in, has_changed_keys
+from ._validation import ENDS_OF_ROWS, Validation, encode_by_name, flags_in
 from ._values import Converter, key_text, scalar_type, simplifier
 
 # The annotations that are checked, and the types that each accepts.
@@ -61,6 +62,8 @@ class Signature:
         self.is_stream = is_generator(function)
         self.upload: str | None = None
         """The parameter that the client streams."""
+        self.upload_is_iterable = False
+        """Its annotation allows several passes, unlike `Iterator`."""
         self.max_repeated = math.inf
         self.may_return_arrays = True
         self._read_annotations(function)
@@ -184,6 +187,7 @@ class TypedSignature(Signature):
         """Has the slot for the items of that stream, if there is one."""
         for name in names:
             self.upload = name
+            self.upload_is_iterable = (typing.get_origin(hints[name]) or hints[name]) in (Iterable, AsyncIterable)
             self._requests.append(_Slot(_stream_hints.message_of(hints[name]), f"an item of {name!r} of {title}", True))
             del self._parameters[name]
             self._named.remove(name)
@@ -195,32 +199,43 @@ class TypedSignature(Signature):
         defaults = {}
         for name, it in self._parameters.items():
             if it.default is not it.empty:
-                with contextlib.suppress(TypeError, Malformed):
+                with contextlib.suppress(TypeError, Malformed, msgspec.ValidationError):
                     try:
-                        message, arrays = _values.encode(it.default)
+                        message, arrays, _, classes = _native.encode(it.default, simplifier, key_text)
                     except Malformed:
                         # A call that relies on this value is refused, and must not get the server's default instead.
                         defaults[name] = it.default
                         continue
                     plain = _json.decode(message, arrays)
-                    self._slots[name].converter.convert(plain, _unset.find(message, plain))
+                    converter = self._slots[name].converter
+                    if not converter.runs_code:
+                        converter.convert(plain, NOTHING)
+                    elif not (classes or type(plain) in (list, dict) or arrays):
+                        # No record or model is made of a scalar here, so none of their code runs.
+                        msgspec.convert(plain, converter.hint, dec_hook=lambda kind, it: it)
                     defaults[name] = it.default
         return defaults
 
     def encode_arguments(self, arguments: dict[str, Any], packs: bool) -> tuple[bytes, dict[str, Array]]:
         try:
-            message, arrays, has_other_keys = _native.encode(arguments, simplifier, key_text, packs, True)
+            message, arrays, has_other_keys, classes = _native.encode(arguments, simplifier, key_text, packs, True)
             if self._watches_arguments:
-                self._validate_arguments(arguments, has_other_keys and has_changed_keys(message))
+                self._validate_arguments(arguments, has_other_keys, classes)
+            if classes and _notes.are_needed(classes, self._labels):
+                message = _notes.add(message, arguments)
         except Malformed as change:
             raise _refusal(change) from None
         return message, arrays
 
-    def _validate_arguments(self, arguments: dict[str, Any], may_lose_keys: bool) -> None:
+    @functools.cached_property
+    def _labels(self) -> frozenset[str]:
+        return frozenset().union(*(it.validation.labels for it in self._slots.values()))
+
+    def _validate_arguments(self, arguments: dict[str, Any], has_other_keys: bool, classes: tuple[Any, ...]) -> None:
         for name, value in arguments.items():
             slot = self._slots.get(name if self._others is None or name in self._named else self._others)
             if slot is not None and slot.watches_sending:
-                slot.validation.sending(value, may_lose_keys)
+                slot.validation.sending(value, has_other_keys, classes)
         self._watches_arguments = any(it.watches_sending for it in self._slots.values())
 
     def encode_result(self, result: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
@@ -260,7 +275,9 @@ class TypedSignature(Signature):
 
     def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
-        flags = flags_in(message) if message.endswith(ENDS_OF_FLAGS) else None
+        flags = notes = None
+        if message.endswith(ENDS_OF_ROWS):
+            flags, notes = flags_in(message), _notes.read(message)
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
             if flags:
@@ -269,9 +286,14 @@ class TypedSignature(Signature):
                 except Malformed as change:
                     raise InvalidArgument(str(change)) from None
             try:
-                arguments[name] = slot.converter.convert(plain, unset)
+                if notes and name in notes:
+                    arguments[name] = _arrival.convert(slot.converter, plain, unset, notes[name])
+                else:
+                    arguments[name] = slot.converter.convert(plain, unset)
                 if slot.watches_receiving:
                     slot.validation.received(plain, arguments[name], message)
+            except _arrival.Changed as change:
+                raise InvalidArgument(f"the argument {name!r} would not arrive as it is: {change}") from None
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
             except Exception as error:
@@ -307,21 +329,30 @@ class _Slot:
 
     def encode(self, value: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
         """Encodes a value that is a whole message. Raises `Malformed` if it would arrive as another one."""
-        message, arrays, has_other_keys = _native.encode(value, simplifier, key_text, packs)
+        message, arrays, has_other_keys, classes = _native.encode(value, simplifier, key_text, packs)
         if self.watches_sending:
-            self.validation.sending(value, has_other_keys and has_changed_keys(message))
+            self.validation.sending(value, has_other_keys, classes)
+        if classes and _notes.are_needed(classes, self.validation.labels):
+            message = _notes.add(message, {"": value})
         return message, arrays
 
     def decode(self, message: bytes, arrays: dict[str, Array], max_repeated: float) -> Any:
         """Decodes a value that is a whole message. Raises `Malformed`."""
         plain = _json.decode(message, arrays, max_repeated)
         try:
-            value = self.converter.convert(plain, _unset.find(message, plain) if self.has_models else NOTHING)
+            unset = _unset.find(message, plain) if self.has_models else NOTHING
+            if message.endswith(_notes.ENDS) and (note := _notes.read(message).get("")):
+                value = _arrival.convert(self.converter, plain, unset, note)
+            else:
+                value = self.converter.convert(plain, unset)
             if self.watches_receiving:
                 self.validation.received(plain, value, message)
         except Malformed as error:
             subject = "an item" if self._is_argument else "the result"
-            raise Malformed(f"{subject} does not fit its annotation: {error}") from None
+            fault = (
+                "would not arrive as it is" if isinstance(error, _arrival.Changed) else "does not fit its annotation"
+            )
+            raise Malformed(f"{subject} {fault}: {error}") from None
         return value
 
     def encode_item(self, item: Any, packs: bool) -> Encoded:

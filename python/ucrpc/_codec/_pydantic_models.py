@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Annotated, Any
 
 from . import _unset
-from ._type_tree import Search, TypeNode, is_model, tree_of
+from ._type_tree import Search, TypeNode, has_hook, is_model, tree_of
 from ._unset import Unset
 
 _SCALARS = (str, int, float, bool, type(None))
@@ -48,15 +48,30 @@ class Restorer:
         # A dictionary may use aliases, unless one is also the name of another field.
         self._accepts_aliases = self._needs_aliases or not any(crossed)
 
-        self.has_hook = any(isinstance(it.get("post_init"), str | bool) and it["post_init"] for it in nodes)
-        """A class has `__post_init__`, `model_post_init` or private attributes."""
-        self.runs_code = has_init or self.has_hook or any(it.startswith("function-") for it in kinds)
-        """Validators or serializers see the values."""
+        self.classes = {it["cls"] for it in nodes if isinstance(it.get("cls"), type)}
+        """The models and dataclasses in its annotations, and itself."""
+        # pydantic has a `model_post_init` of its own for a class with private attributes.
+        has_post_init = any(
+            it.model_post_init.__name__ != "init_private_attributes"
+            for it in self.classes
+            if is_model(it) and it.__pydantic_post_init__
+        )
+        self.has_validators = has_init or has_post_init or any(it.startswith("function-") for it in kinds)
+        """Validators, serializers or the methods of a model see the values."""
+        self.runs_code = self.has_validators or any(map(has_hook, self.classes))
 
+        has_privates = any(it.__private_attributes__ for it in self.classes if is_model(it))
+        excludes = any(it.get("serialization_exclude") is True for it in nodes)
         edits_text = any(it.get(key) is True for it in nodes for key in _EDITS_OF_TEXT)
         # An extra field can have the name of a field with an alias.
         may_collide = bool(aliases) and any(it.get("extra_fields_behavior") == "allow" for it in nodes)
-        self.may_change = self.runs_code or "union" in kinds or edits_text or may_collide
+        self.may_change = self.runs_code or has_privates or excludes or "union" in kinds or edits_text or may_collide
+
+        has_more = any("serialization" in it or "serialization_exclude_if" in it for it in nodes)
+        has_more |= any(it.get("extra_fields_behavior") == "allow" or it.get("root_model") is True for it in nodes)
+        is_overridden = model.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
+        self.dumps_its_fields = not (has_more or excludes or is_overridden)
+        """Its dump has exactly the values of its fields, in the order of its `__dict__`."""
 
     def restore(self, plain: Any, converted: dict[str, Any], unset: Unset) -> Any:
         """`converted` replaces some of the fields in `plain`, which loses those that pydantic fills in itself."""

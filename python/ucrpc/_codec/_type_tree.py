@@ -28,9 +28,26 @@ def is_root_model(kind: Any) -> bool:
     return is_model(kind) and kind.__pydantic_root_model__
 
 
-def has_post_init(kind: Any) -> bool:
-    """Returns true for a class with a hook that msgspec calls after it has set the fields."""
-    return hasattr(kind, "__post_init__") or hasattr(kind, "__attrs_post_init__")
+def is_record(kind: Any) -> bool:
+    """Returns true for a dataclass, a struct or a class of attrs, unless it is also a container and travels as one."""
+    has_fields = dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__attrs_attrs__")
+    return has_fields and not issubclass(kind, dict | list | tuple)
+
+
+def field_names(record: Any) -> tuple[str, ...]:
+    if issubclass(record, msgspec.Struct):
+        return tuple(record.__struct_fields__)
+    return tuple(it.name for it in getattr(record, "__attrs_attrs__", None) or _dataclass_fields(record))
+
+
+def _dataclass_fields(kind: Any) -> Iterable[Any]:
+    return dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
+
+
+def has_hook(kind: Any) -> bool:
+    """Returns true for a record whose code runs when msgspec makes an instance."""
+    hooks = ("__post_init__", "__attrs_pre_init__", "__attrs_post_init__")
+    return any(hasattr(kind, it) for it in hooks) or any(it.validator for it in getattr(kind, "__attrs_attrs__", ()))
 
 
 @dataclasses.dataclass(eq=False)
@@ -163,10 +180,8 @@ def _fields_of(kind: Any) -> dict[str, Any]:
             kind.model_rebuild(raise_errors=False)
         return {name: it.annotation for name, it in kind.model_fields.items() if not it.exclude}
 
-    if dataclasses.is_dataclass(kind):
-        names = [it.name for it in dataclasses.fields(kind)]
-    elif issubclass(kind, msgspec.Struct):
-        names = list(kind.__struct_fields__)
+    if dataclasses.is_dataclass(kind) or is_record(kind):
+        names = list(field_names(kind))
     elif issubclass(kind, dict) and hasattr(kind, "__required_keys__") and hasattr(kind, "__optional_keys__"):
         names = sorted(kind.__required_keys__ | kind.__optional_keys__)
     else:
@@ -202,18 +217,19 @@ class Search:
                     pending.append(part)
                 holders.setdefault(part, []).append(node)
 
-        self._wanted = set(filter(wanted, holders))
+        self.nodes = set(filter(wanted, holders))
+        """Those that are wanted."""
         self.above: set[TypeNode] = set()
         """The nodes that have a wanted one inside."""
-        pending = list(self._wanted)
+        pending = list(self.nodes)
         while pending:
             new = set(holders[pending.pop()]) - self.above
             self.above |= new
             pending += new
-        self._visited = self.above | self._wanted
+        self._visited = self.above | self.nodes
 
     def __bool__(self) -> bool:
-        return bool(self._wanted)
+        return bool(self.nodes)
 
     def columns(self, value: Any) -> Iterator[tuple[TypeNode, list[Any]]]:
         """All wanted parts of the value, in lists that have one node each."""
@@ -224,7 +240,7 @@ class Search:
         pending = [(self._root, roots)]
         while pending:
             node, values = pending.pop()
-            if node in self._wanted:
+            if node in self.nodes:
                 yield node, values
             if node in self.above:
                 pending += [it for it in node.columns(values, self._visited) if it[1]]

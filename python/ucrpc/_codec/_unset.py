@@ -23,16 +23,29 @@ _Open: TypeAlias = Callable[[Any, Any], tuple[Any, Any]]
 _SEQUENCES = (list, tuple, collections.deque)
 
 
-def opener(fields_of: Callable[[Any], Any]) -> Callable[[Any], _Open | bool]:
+def opener(
+    fields_of: Callable[[Any], Any], check_for: Callable[[Any], Callable[[Any], object] | None] = lambda kind: None
+) -> Callable[[Any], _Open | bool]:
     """Makes the function by which `_native.note_unset` and `apply_unset` find the models inside a value.
 
     For a class, that function returns true if it is a model, and false if it contains none. Otherwise its result turns
     an instance and its plain form into another such pair, mostly of lists or dictionaries.
-    `fields_of` returns the fields of a dataclass.
+    `fields_of` returns the fields of a dataclass. `check_for` may return a function that sees all instances of a class.
     """
 
     @functools.lru_cache(maxsize=1024)
     def for_class(kind: Any) -> _Open | bool:
+        check, enter = check_for(kind), unchecked(kind)
+        if check is None:
+            return enter
+
+        def checked(value: Any, plain: Any) -> tuple[Any, Any]:
+            check(value)
+            return enter(value, plain) if callable(enter) else (None, None)
+
+        return checked
+
+    def unchecked(kind: Any) -> _Open | bool:
         if is_root_model(kind):
             return lambda value, plain: (value.root, plain)
         if issubclass(kind, Mapping):

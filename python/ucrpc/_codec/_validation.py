@@ -1,13 +1,13 @@
-"""Watches that a typed value arrives as it was sent.
+"""Watches that a typed value arrives as it was sent, as far as one side can tell from its annotation.
 
-The sender refuses a value that would change. The receiver refuses one that violates a constraint of pydantic or that
-its conversion has changed, and an argument with a field that its class does not have.
+The sender refuses a value that would lose a part. The receiver refuses one that violates a constraint of pydantic or
+that its conversion has changed, and an argument with a field that its class does not have.
 """
 
 import collections
 import contextlib
 import dataclasses
-import datetime
+import enum
 import functools
 import importlib
 import itertools
@@ -20,28 +20,23 @@ from typing import Any
 import msgspec
 
 from .. import _native
-from .._arrays import _device
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
-from . import _json, _unset, _values
+from . import _json, _notes, _values
+from ._members import NATIVE, fields_of, label_of, sort_of
+from ._notes import ROW
 from ._pydantic_models import restorer_of
-from ._round_trip import RoundTrip, changes, changes_as_own_class, lost_private
-from ._type_tree import COLLECTIONS, Search, TypeNode, is_model, tree_of
-from ._values import Converter, are_equal, have_one_form
+from ._type_tree import Search, TypeNode, field_names, is_model, is_record, tree_of
+from ._values import Converter, are_equal
 
-# What JSON makes of keys that are numbers, dates, UUIDs or constants. The values of other messages are not searched.
+# What JSON makes of keys that are numbers, dates, UUIDs or constants.
 _OTHER_KEY = re.compile(rb'"(?:(?:[-0-9]|[0-9a-f]{8}-)[^"]*+|true|false|null|Infinity)":')
 # pydantic's other metadata parses the input of a constructor, or looks at the machine, as `FilePath` does.
 _CONSTRAINTS = ("AfterValidator", "AllowInfNan", "FieldInfo", "StringConstraints", "UuidVersion")
-_AMBIGUOUS = "let JSON tell the members of the union apart, as a Literal field does"
-# Two rows of flags may follow the JSON of a call by name. Each has this byte, and then one for each argument. Other
-# readers see only white space.
-_ROW = b"\r"
+# Two rows of flags may follow the JSON of a call by name and its notes. Each has one of these bytes for each argument.
 _CHANGES = b"\t"
 _STAYS = b" "
-ENDS_OF_FLAGS = (_CHANGES, _STAYS)
-_TIMES = (datetime.datetime, datetime.time)
-_SCALARS = frozenset([str, bytes, int, float, bool, type(None)])
+ENDS_OF_ROWS = (_CHANGES, _STAYS, ROW)
 # A float holds every integer below this magnitude.
 _EXACT = float(2**53)
 _ROUNDED = "a float cannot hold one of its integers: annotate int, or send float(number)"
@@ -56,37 +51,35 @@ class Validation:
     def __init__(self, converter: Converter, what: str, is_argument: bool):
         self._what = what
         root = tree_of(converter.hint)
-        self._round_trip = RoundTrip(converter) if converter.has_post_init else None
-        self._models = Search(root, lambda it: is_model(it.kind) and restorer_of(it.kind).may_change, False) or None
+        self.labels = frozenset(label_of(it.kind) for it in Search(root, _is_class).nodes)
+        """Those of the classes in the annotation."""
         self._checks: dict[TypeNode, Callable[[Any], object]] = {}
         self._constrained = Search(root, self._add_check, False) or None
         self._text_keys = Search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str))) or None
-        self._lossy = Search(root, lambda it: _has_times(it) or _is_record(it)) or None
+        self._records = Search(root, _is_record) or None
         self._closed = Search(root, lambda it: is_argument and _drops_unknown(it)) or None
         self._floats = Search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar)) or None
         self._parsed_keys = Search(root, lambda it: it.keys and it.keys.kind not in (Any, str)) or None
 
-        self.watches_sending = bool(self._models or self._text_keys or self._lossy or self._round_trip)
+        self.watches_sending = bool(self._text_keys or self._records)
         self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
-    def sending(self, value: Any, may_lose_keys: bool) -> None:
-        """Raises `Malformed` if the value would arrive as another. `may_lose_keys` comes from `has_changed_keys`."""
-        for node, values in self._lossy.columns(value) if self._lossy else ():
-            self._refuse(_lost_zone(values) if _has_times(node) else _lost_fields(node, values))
+    def sending(self, value: Any, has_other_keys: bool, classes: tuple[Any, ...]) -> None:
+        """Raises `Malformed` if the value would arrive as another. The other arguments come from `_native.encode`."""
+        for node, values in self._records.columns(value) if self._records else ():
+            self._refuse(_lost_fields(node, values))
 
-        for node, model in self._models.find(value) if self._models else ():
-            if isinstance(model, node.kind):
-                self._refuse(_change_in(model, node.kind))
-
-        if self._text_keys and may_lose_keys:
+        if self._text_keys and has_other_keys:
             self._refuse(_lost_keys(self._dictionaries(value)))
+        if self._text_keys and classes and any(map(_needs_annotation, classes)):
+            for node, values in self._text_keys.columns(value):
+                kinds = set(map(type, _everything_in(values))) if node.kind is Any else ()
+                if kind := min(filter(_needs_annotation, kinds), key=label_of, default=None):
+                    self._refuse(_values.needs_annotation(kind.__name__, "list" if issubclass(kind, Set) else "str"))
 
-        if self._round_trip:
-            self._refuse(self._round_trip.change_in(value))
-
-    def check_flags(self, plain: Any, has_other_keys: bool, has_changing_model: bool) -> None:
-        """Raises `Malformed` if what `encode_by_name` has found in an argument matters under this annotation."""
-        if has_changing_model and (self._models or self._round_trip):
+    def check_flags(self, plain: Any, has_other_keys: bool, has_changing_class: bool) -> None:
+        """Raises `Malformed` if what a caller by name has found in an argument matters under this annotation."""
+        if has_changing_class and self._records:
             self._refuse("a union, a validator, __post_init__ or a private attribute changes it: a proxy says where")
         if has_other_keys and self._text_keys:
             keys = itertools.chain.from_iterable(self._dictionaries(plain))
@@ -141,9 +134,12 @@ class Validation:
         return node in self._checks
 
 
-def has_changed_keys(message: bytes) -> bool:
-    """Returns true if a key in the JSON looks like a number, a date, a UUID or a constant."""
-    return _OTHER_KEY.search(message, _native.text_start(message)) is not None
+def _is_class(node: TypeNode) -> bool:
+    return isinstance(node.kind, type)
+
+
+def _needs_annotation(kind: Any) -> bool:
+    return sort_of(kind) in ("scalar", "set")
 
 
 def _check_keys(plain: dict[str, Any], hint: Any) -> None:
@@ -171,48 +167,44 @@ def _check_integers(plain: Any, value: Any, floats: Set[float]) -> None:
 
 
 def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
-    """Raises `Malformed` for what no annotation could keep. It flags what would change under some annotations.
+    """Raises `Malformed` for what no annotation could keep. It notes what would change under some annotations.
 
-    Only the server knows if it converts the keys of an argument back, or makes a model of it again.
+    Only the server knows if it converts the keys of an argument back, or makes a date or a model of it again.
     """
     try:
-        message, arrays, has_other_keys = _native.encode(arguments, _json.simplifier, _json.key_text)
-        if not (has_other_keys and has_changed_keys(message)):
-            return message, arrays
+        encoded = _native.encode(arguments, _json.simplifier, _json.key_text)
+        if not (encoded[2] or encoded[3]):
+            return encoded[:2]
     except TypeError:
+        encoded = None
+    if encoded is None or any(map(_values.may_have_attributes, encoded[3])):
         # A name does not say whether its service is typed, and only a typed one can expect these values.
-        message, arrays = _values.encode(arguments)
+        encoded = _native.encode(arguments, _values.simplifier, _values.key_text)
+    message, arrays, has_other_keys, classes = encoded
 
-    keys = []
-    models = []
-    for name, value in arguments.items():
-        parts = list(_everything_in([value]))
-        outside = list(_everything_in([value], enters_models=False))
-        outermost = [it for it in outside if is_model(type(it))]
-        if lost := _lost_zone(parts) or next(filter(None, map(_lost_inside, outermost)), None):
+    for name, value in arguments.items() if any(map(is_model, classes)) else ():
+        outermost = (it for it in _everything_in([value], enters_models=False) if is_model(type(it)))
+        if lost := next(filter(None, map(_lost_inside, outermost)), None):
             raise Malformed(f"the argument {name!r} would not arrive as it is: {lost}")
+    if classes and _notes.are_needed(classes, frozenset()):
+        message = _notes.add(message, arguments)
 
-        keys.append(_lost_keys(it for it in parts if isinstance(it, Mapping)))
-        models.append(any(map(_changes_itself, outermost)) or changes_as_own_class(outside))
-
-    if any(keys) or any(models):
-        message += b"".join(_ROW + b"".join(_CHANGES if it else _STAYS for it in row) for row in (keys, models))
+    if has_other_keys:
+        keys = [
+            _lost_keys(it for it in _everything_in([value]) if isinstance(it, Mapping)) for value in arguments.values()
+        ]
+        if any(keys):
+            message += ROW + b"".join(_CHANGES if it else _STAYS for it in keys) + ROW + _STAYS * len(keys)
     return message, arrays
 
 
-def _changes_itself(model: Any) -> bool:
-    kind: Any = type(model)
-    return restorer_of(kind).may_change and _change_in(model, kind) is not None
-
-
 def flags_in(message: bytes) -> dict[str, tuple[bool, bool]]:
-    """For each argument, whether `encode_by_name` has found keys that are no strings, and a value that would change."""
-    rows = message[len(message.rstrip(_ROW + _CHANGES + _STAYS)) :].split(_ROW)[1:]
-    if not rows:
+    """For each argument, whether its sender has found keys that are no strings, and a value that would change."""
+    keys, changes = [b"", b"", *_notes.rows_of(message)][-2:]
+    if not changes:
         return {}
-    keys, models = [b"", *rows][-2:]
     return {
-        name: (keys[at : at + 1] == _CHANGES, models[at : at + 1] == _CHANGES)
+        name: (keys[at : at + 1] == _CHANGES, changes[at : at + 1] == _CHANGES)
         for at, name in enumerate(_json.parse(message))
     }
 
@@ -222,38 +214,24 @@ def _everything_in(values: Iterable[Any], enters_models: bool = True, skips_scal
     pending = list(values)
     while pending:
         yield (value := pending.pop())
+        sort = sort_of(value.__class__)
         members: Iterable[Any] = ()
-        if isinstance(value, Mapping):
+        if sort == "dict":
             members = value.values()
-        elif isinstance(value, COLLECTIONS):
+        elif sort in ("list", "set"):
             members = value
-        elif isinstance(value, msgspec.Struct):
-            members = msgspec.structs.astuple(value)
-        elif dataclasses.is_dataclass(type(value)):
-            members = [getattr(value, it.name, None) for it in dataclasses.fields(value)]
-        elif enters_models and is_model(type(value)):
-            members = [*vars(value).values(), value.model_extra]
-        if not (skips_scalars and _SCALARS.issuperset(map(type, members))):
+        elif sort == "record" or (sort == "model" and enters_models):
+            members = fields_of(value).values()
+        elif isinstance(value, enum.Enum):
+            members = [value.value]
+        if not (skips_scalars and NATIVE.issuperset(map(type, members))):
             pending += members
 
 
 def _lost_keys(dictionaries: Iterable[Mapping[Any, Any]]) -> str | None:
     kinds = set(map(type, itertools.chain.from_iterable(dictionaries)))
-    if name := min((it.__name__ for it in kinds if not issubclass(it, str)), default=None):
+    if name := min((it.__name__ for it in kinds if not issubclass(it, str) or sort_of(it) != "json"), default=None):
         return f"keys of the type {name} would become strings: annotate them, as in dict[int, Any], or send strings"
-    return None
-
-
-def _has_times(node: TypeNode) -> bool:
-    return (node.keys or node).kind in _TIMES
-
-
-def _lost_zone(values: Iterable[Any]) -> str | None:
-    """Looks at `values`, and at the keys of those that are dictionaries. A zone with one offset loses nothing."""
-    times = itertools.chain.from_iterable(it if isinstance(it, dict) else (it,) for it in values)
-    zones = (it.tzinfo for it in times if isinstance(it, _TIMES) and it.tzinfo is not None)
-    if any(it.utcoffset(None) is None for it in zones):
-        return "a time zone would become a fixed offset: send time.astimezone(datetime.UTC), and the zone's key"
     return None
 
 
@@ -280,8 +258,8 @@ def _lost_fields(node: TypeNode, values: list[Any]) -> str | None:
         names: Iterable[Any] = ()
         if issubclass(kind, Mapping):
             names = itertools.chain.from_iterable(it for it in values if type(it) is kind)
-        elif dataclasses.is_dataclass(kind):
-            names = [it.name for it in dataclasses.fields(kind)]
+        elif is_record(kind) and not issubclass(kind, msgspec.Struct):
+            names = field_names(kind)
         elif is_model(kind):
             names = kind.model_fields
         if _drops_unknown(node) and (unknown := _unknown_field(node, names)):
@@ -349,12 +327,7 @@ def _is_record(node: TypeNode) -> bool:
     kind = node.kind
     if is_model(kind):
         return is_model(kind.__base__) or bool(node.fields)
-    return isinstance(kind, type) and (
-        bool(node.fields)
-        or dataclasses.is_dataclass(kind)
-        or issubclass(kind, msgspec.Struct)
-        or hasattr(kind, "_fields")
-    )
+    return isinstance(kind, type) and (bool(node.fields) or is_record(kind) or hasattr(kind, "_fields"))
 
 
 def _drops_unknown(node: TypeNode) -> bool:
@@ -375,68 +348,4 @@ def _known_keys(node: TypeNode) -> Set[str | None]:
         return restorer_of(node.kind).keys
     if issubclass(node.kind, msgspec.Struct):
         return {*node.kind.__struct_encode_fields__, node.kind.__struct_config__.tag_field}
-    if dataclasses.is_dataclass(node.kind):
-        return {it.name for it in dataclasses.fields(node.kind)}
-    return node.fields.keys()
-
-
-def _change_in(model: Any, kind: Any) -> str | None:
-    """Does what the receiver will do, and compares."""
-    restorer = restorer_of(kind)
-    message, arrays = _values.encode(model)
-    # A validator may change an array in place.
-    copies = {name: _device.unwrap(it.copy() if restorer.runs_code else it) for name, it in arrays.items()}
-
-    def restore() -> Any:
-        plain = _json.decode(message, copies)
-        return _values.restore_model(kind, plain, _unset.find(message, plain))
-
-    try:
-        restored = restore()
-    except Exception:
-        # The receiver decides whether it is valid there, and gives the reason.
-        return None
-
-    difference = _difference(restorer.tree, model, restored, kind.__name__)
-    if not restorer.has_hook:
-        return difference
-    return next(changes(model, restored, arrays, copies), None) or difference or lost_private(model, restored, restore)
-
-
-def _difference(node: TypeNode, sent: Any, got: Any, path: str) -> str | None:
-    """Never has the values, which may be secrets. Their types matter only where the annotation allows several."""
-    if node.kind is Any or are_equal(sent, got):
-        return None
-
-    ours = list(node.members(sent))
-    theirs = list(node.members(got))
-    is_record = is_model(type(sent)) or dataclasses.is_dataclass(sent)
-    is_option = len(node.options) > 1 and type(sent) in map(_class_of, node.options)
-    if (is_option and type(got) is not type(sent)) or (is_record and not isinstance(sent, type(got))):
-        return f"{path} has the type {type(sent).__name__}, and would get {type(got).__name__}: {_AMBIGUOUS}"
-
-    if is_model(node.kind) and isinstance(sent, node.kind):
-        for name, extra in (sent.model_extra or {}).items():
-            if name in node.fields and not are_equal(extra, vars(sent).get(name)):
-                return f"an extra field of that name would replace {path}.{name}: set the field by its alias"
-
-    changed = f"a validator or a serializer changes {path}: validating a valid value again must keep it"
-    if not (ours and theirs) or isinstance(sent, Set):
-        return None if (is_record and not node.fields) or have_one_form(sent, got) else changed
-    if node.fields:
-        by_name = {name: it for name, _, it in theirs}
-        theirs = [(name, part, by_name.get(name)) for name, part, _ in ours]
-    if len(ours) != len(theirs):
-        return changed
-
-    for (key, part, member), (other_key, _, other) in zip(ours, theirs, strict=True):
-        if node.keys and (found := _difference(node.keys, key, other_key, f"a key of {path}")):
-            return found
-        inner = path if key is None else f"{path}.{key}" if node.fields else f"{path}[...]"
-        if found := _difference(part, member, other, inner):
-            return found
-    return None
-
-
-def _class_of(node: TypeNode) -> Any:
-    return _class_of(node.options[0]) if node.kind is typing.Annotated else node.kind
+    return set(field_names(node.kind)) if is_record(node.kind) else node.fields.keys()

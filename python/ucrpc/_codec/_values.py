@@ -6,7 +6,7 @@ receiver's own annotations choose the classes. torch, pyarrow and pydantic are u
 
 import array
 import collections
-import dataclasses
+import datetime
 import enum
 import functools
 import inspect
@@ -25,18 +25,18 @@ import numpy as np
 
 from .. import _native
 from .._arrays import _arrow, _dlpack, _dtypes, _ndarrays
-from .._arrays._cursor import have_same_bytes
 from .._arrays._device import OnDevice, Unfilled
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from . import _json, _unset
 from ._pydantic_models import restorer_of
-from ._records import Reader
-from ._type_tree import has_post_init, is_model
+from ._records import lost_attribute, reader_of
+from ._type_tree import has_hook, is_model, is_record
 from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
+_CONTAINERS = (list, tuple, dict, set, frozenset)
 _UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 # Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
@@ -80,6 +80,10 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
 
 def key_text(key: Any) -> str:
     """For `_native.encode`."""
+    if type(key) is int:
+        return str(key)
+    if isinstance(key, datetime.datetime | datetime.time):
+        return _time_text(key)
     return _json.key_text(next(iter(_to_builtins({key: None}))))
 
 
@@ -95,18 +99,61 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
         return _arrow.to_array
     if issubclass(kind, enum.Enum):
         return operator.attrgetter("value")
-    if issubclass(kind, msgspec.Struct):
-        return Reader(kind, are_alike).struct
-    if not issubclass(kind, dict | list | tuple) and dataclasses.is_dataclass(kind):
-        return Reader(kind, are_alike).fields
+    if is_record(kind):
+        return reader_of(kind).struct if issubclass(kind, msgspec.Struct) else reader_of(kind).whole
     if is_model(kind):
         return _dumper(kind)
-    if hasattr(kind, "__attrs_attrs__"):
-        return lambda value: {it.name: getattr(value, it.name) for it in kind.__attrs_attrs__ if it.name[0] != "_"}
-    if issubclass(kind, Mapping):
-        return dict
-    is_whole = issubclass(kind, _NO_CONTAINERS) or hasattr(kind, "__dlpack__")
-    return list if issubclass(kind, Sequence | Set) and not is_whole else _to_builtins
+    if issubclass(kind, datetime.datetime | datetime.time):
+        return _time_text
+    if not (issubclass(kind, Mapping) or is_collection(kind)):
+        return _to_builtins
+
+    copy = dict if issubclass(kind, Mapping) else list
+    return functools.partial(_only_items, copy) if may_have_attributes(kind) else copy
+
+
+@functools.lru_cache(maxsize=1024)
+def may_have_attributes(kind: Any) -> bool:
+    """Returns true for a subclass of a built-in container. torch's state loads without the one of its `OrderedDict`."""
+    return bool(kind.__dictoffset__) and issubclass(kind, _CONTAINERS) and kind is not collections.OrderedDict
+
+
+def is_array(kind: Any) -> bool:
+    """Returns true for the classes that travel beside the JSON, except for `bytes` and `bytearray`."""
+    is_buffer = issubclass(kind, np.ndarray | memoryview | array.array | mmap.mmap | OnDevice)
+    return is_buffer or hasattr(kind, "__dlpack__") or _arrow.is_arrow(kind)
+
+
+def is_collection(kind: Any) -> bool:
+    """Returns true for the classes that travel as lists."""
+    return issubclass(kind, Sequence | Set) and not issubclass(kind, _NO_CONTAINERS) and not hasattr(kind, "__dlpack__")
+
+
+def needs_annotation(sent: str, got: str) -> str:
+    return f"a {sent:.80} would become a {got}: annotate its class, or convert it yourself"
+
+
+def _only_items(copy: Callable[[Any], Any], value: Any) -> Any:
+    """For a subclass of a built-in container. The attributes of some dictionaries are their items."""
+    items = copy(value)
+    state = vars(value).items()
+    if lost := [k for k, v in state if v is not None and k != "__orig_class__" and (copy is list or k not in items)]:
+        raise Malformed(lost_attribute(type(value).__name__, min(lost)))
+    return items
+
+
+def _time_text(time: datetime.datetime | datetime.time) -> str:
+    """The text has an offset in whole minutes or none, and cannot say which pass of a repeated hour it means."""
+    if time.tzinfo is None:
+        loss = "a local time in the hour that repeats would become the earlier one" if time.fold else ""
+    elif (offset := time.tzinfo.utcoffset(None)) is None:
+        loss = "a time zone would become a fixed offset"
+    else:
+        loss = "an offset would lose its seconds" if offset.seconds % 60 or offset.microseconds else ""
+    if loss:
+        raise Malformed(f"{loss}: send time.astimezone(datetime.UTC), and the zone's key if you need it")
+    text: str = msgspec.to_builtins(time, enc_hook=_simplify)
+    return text
 
 
 def _to_builtins(value: Any) -> Any:
@@ -116,18 +163,32 @@ def _to_builtins(value: Any) -> Any:
 def _dumper(kind: Any) -> Callable[[Any], Any]:
     """Calls the serializer directly unless the class overrides `model_dump`, which would double the time."""
     overrides = kind.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
+    opener = _unset.opener(lambda value: reader_of(value.__class__).whole(value), _checker(restorer_of(kind).classes))
 
     def dump(model: Any) -> Any:
         to_python = kind.model_dump if overrides else kind.__pydantic_serializer__.to_python
         dumped = to_python(model, by_alias=False, round_trip=True)
-        _native.note_unset(model, dumped, _OPENER)
+        _native.note_unset(model, dumped, opener)
         return dumped
 
     return dump
 
 
-# With `simplifier`, the dataclasses inside a model are checked for attributes that its dump has lost.
-_OPENER = _unset.opener(lambda value: simplifier(value.__class__)(value))
+def _checker(annotated: Set[Any]) -> Callable[[Any], Callable[[Any], object] | None]:
+    """Finds the attributes that a dump drops for good: those of containers, and of records and models under `Any`."""
+
+    def check(value: Any) -> None:
+        kind: Any = type(value)
+        if lost := value.__pydantic_private__ if is_model(kind) else reader_of(kind).attributes(value):
+            raise Malformed(lost_attribute(kind.__name__, min(lost)))
+
+    def for_class(kind: Any) -> Callable[[Any], object] | None:
+        if may_have_attributes(kind):
+            return simplifier(kind)
+        has_state = kind.__private_attributes__ if is_model(kind) else is_record(kind) and has_hook(kind)
+        return check if has_state and annotated.isdisjoint(kind.__mro__) else None
+
+    return for_class
 
 
 def _simplify(value: Any) -> Any:
@@ -140,29 +201,11 @@ def _simplify(value: Any) -> Any:
 
     for scalar in _SCALARS:
         if isinstance(value, scalar):
-            return scalar(value)
+            # The subclass may override this method. The notes of the message have its name.
+            return getattr(scalar, f"__{scalar.__name__}__")(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
     raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
-
-
-def are_alike(sent: Any, got: Any, depth: int = 32) -> bool:
-    """Compares the state of objects that need not have an `__eq__`. Those that hide it, such as locks, are alike."""
-    if are_equal(sent, got):
-        return True
-    if type(sent) is not type(got) or depth == 0:
-        return False
-    if isinstance(sent, list | tuple | dict):
-        ours, theirs = (it.items() if isinstance(it, dict) else it for it in (sent, got))
-        return len(sent) == len(got) and all(are_alike(*pair, depth - 1) for pair in zip(ours, theirs, strict=True))
-    if _defines_equality(type(sent)):
-        return have_one_form(sent, got)
-
-    try:
-        states = [it.__reduce_ex__(4)[1:3] for it in (sent, got)]
-    except TypeError:
-        return True
-    return are_alike(states[0], states[1], depth - 1)
 
 
 def are_equal(sent: Any, got: Any) -> bool:
@@ -171,28 +214,6 @@ def are_equal(sent: Any, got: Any) -> bool:
     except (ValueError, TypeError, RuntimeError, ArithmeticError):
         # Arrays inside have no truth value.
         return False
-
-
-def have_one_form(sent: Any, got: Any) -> bool:
-    """This holds for NaN and for arrays, and for a default such as a string in a field of paths."""
-    try:
-        forms = [encode(it) for it in (sent, got)]
-    except (TypeError, ValueError):
-        # Only the model's own serializers know this class, and it may not compare by value.
-        return type(sent) is type(got) and not _defines_equality(type(sent))
-    (message, ours), (other_message, theirs) = forms
-    return message == other_message and all(map(_have_one_content, ours.values(), theirs.values()))
-
-
-def _defines_equality(kind: type) -> bool:
-    return any("__eq__" in vars(it) for it in kind.__mro__[:-1])
-
-
-def _have_one_content(ours: Array, theirs: Array) -> bool:
-    """Tensors on a device are compared only by their forms, because reading one would block."""
-    if (ours.dtype, ours.shape) != (theirs.dtype, theirs.shape):
-        return False
-    return isinstance(ours, OnDevice) or isinstance(theirs, OnDevice) or have_same_bytes(ours, theirs)
 
 
 class Converter:
@@ -219,7 +240,8 @@ class Converter:
         self.runs_code = self.has_models or has_arrow or has_classes
         """pyarrow, a validator or a `__post_init__` may see the values."""
         classes = (it.cls for it in parts if isinstance(it, kinds.DataclassType | kinds.StructType))
-        self.has_post_init = any(has_post_init(typing.get_origin(it) or it) for it in classes)
+        self._has_record_hooks = any(has_hook(typing.get_origin(it) or it) for it in classes)
+        self._models = [it.cls for it in parts if is_model(getattr(it, "cls", None))]
         self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
 
         # Values of this type need no conversion, unless they are arrays with other elements.
@@ -232,6 +254,11 @@ class Converter:
         items = typing.get_args(hint) if typing.get_origin(hint) in (list, Sequence) else ()
         self._model = items[0] if items and is_model(items[0]) else None
 
+    @functools.cached_property
+    def has_hooks(self) -> bool:
+        """Returns true if the program's code sees values while they are made. A model must be complete by now."""
+        return self._has_record_hooks or any(restorer_of(it).runs_code for it in self._models)
+
     def convert(self, plain: Any, unset: Unset) -> Any:
         """Raises `Malformed` if the value does not fit."""
         if type(plain) is self._ready and (self._ready is not np.ndarray or self._has_elements(plain)):
@@ -242,7 +269,7 @@ class Converter:
         try:
             if self._model is not None and type(plain) is list and not _fields_with_tensors(self._model):
                 return restorer_of(self._model).restore_list(plain, unset)
-            return _convert(plain, self.hint, unset)
+            return convert(plain, self.hint, unset)
         except IndexError:
             # msgspec takes an array for a mapping, and looks up fields in it.
             raise Malformed("Expected `object`, got an array") from None
@@ -295,7 +322,7 @@ def _check_pydantic() -> None:
         raise TypeError(f"models need pydantic 2.14 or newer, not {version}: run pip install --upgrade pydantic")
 
 
-def _convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:
+def convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:
     restore = functools.partial(_restore, unset=unset) if unset else _restore
     return msgspec.convert(plain, hint, builtin_types=_BYTES, str_keys=True, dec_hook=restore)
 
@@ -309,7 +336,7 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
         return kind(plain)
     if kind in _NUMBERS:
         with np.errstate(over="raise"):
-            number = kind(_convert(plain, _NUMBERS[kind]))
+            number = kind(convert(plain, _NUMBERS[kind]))
         if number.item() != plain and not np.isnan(number):
             raise ValueError(f"a {kind.__name__} cannot hold this number: send np.{kind.__name__}(number)")
         return number
@@ -330,7 +357,7 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
 def restore_model(model: Any, plain: Any, unset: Unset) -> Any:
     restorer = restorer_of(model)
     hints = _fields_with_tensors(model) if isinstance(plain, dict) else {}
-    converted = {name: _convert(plain[name], hint, unset) for name, hint in hints.items() if name in plain}
+    converted = {name: convert(plain[name], hint, unset) for name, hint in hints.items() if name in plain}
     return restorer.restore(plain, converted, unset)
 
 

@@ -18,6 +18,7 @@ from ._chunked_calls import Offer
 from ._context import Context
 from ._destination import Chooser, Destination, Into
 from ._handler import Handler
+from ._one_pass import OnePass
 from ._requests import Requests
 
 P = ParamSpec("P")
@@ -82,7 +83,9 @@ class _ServedMethod:
         except Malformed as error:
             raise bad_request(str(error)) from None
         call.reads_packed = message.startswith(_json.READS_PACKED)
-        return self._function(**arguments, **{str(self._signature.upload): requests})
+        name = str(self._signature.upload)
+        arguments[name] = OnePass(requests, name) if self._signature.upload_is_iterable else requests
+        return self._function(**arguments)
 
     def _encode(self, result: Any, call: ServerCall) -> bytes:
         message, call.result = self._signature.encode_result(result, call.reads_packed)
@@ -98,17 +101,17 @@ class Service(Servable):
     Arguments and results arrive as their annotations say. `docs/python.md` has the table. In addition:
 
     - An integer becomes an equal `float` where that is annotated, a `Sequence` a list, and a `Mapping` a `dict`.
-    - The sender of a dataclass or a struct runs its `__post_init__` on a copy, which includes its arrays. It refuses
-      the value if that changes a field, or does not restore an attribute that is neither a field nor a cached property.
-      This cannot show a change that happens only in the receiver's process, such as `self.pid = os.getpid()`.
+    - The receiver of a dataclass, a struct or a class of attrs runs its hook, and then gives each field that the hook
+      has changed the value that was sent. So a hook must raise for a value that it does not accept, and not correct it.
+      It works on a dictionary's values as on those of a constructor. The receiver keeps a copy of the arrays that a
+      hook can reach while it runs, and fails the call if the hook writes to a tensor on a device.
     - A `NamedTuple` travels by position, so both sides need its fields in the same order.
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
-    - If a model has unions or validators, its sender validates a copy first, and refuses a value that would change. In
-      a call by name, the sender tries the value's own class, and the server refuses it if it expects such a model.
+    - A model's validators run only at the receiver, which fails the call if they or a union have changed the value.
     - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
-    - The receiver makes a model's private attributes anew. The sender refuses one that would be missing there, or get
-      another constant, such as a number, a string or `None`. Those that may be caches or locks are not compared: what
-      a `default_factory` makes, mutable objects, and values that differ each time.
+    - Attributes that are no fields, such as the private ones of a model, do not travel. The receiver's hooks and
+      defaults make them, and the call fails unless they equal the sender's, who sends a digest of 64 bits for each.
+      Locks, open files and other objects that pickle refuses count as equal, as do the contents of device tensors.
     - A `SecretStr` raises `TypeError`.
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
