@@ -149,10 +149,10 @@ def test_a_result_is_no_file(channel: ucrpc.Channel, target: Path, size: int) ->
 
 
 def test_arrows_data_is_no_file(channel: ucrpc.Channel, target: Path, tmp_path: Path) -> None:
-    by_name: Any = channel.stream("test.Shelf/batches")
-    for stream in channel.bind(batches)(), by_name(), channel.bind(parts)():
+    methods: list[Any] = [channel.bind(batches), channel.stream("test.Shelf/batches"), channel.bind(parts)]
+    for method in methods:
         with pytest.raises(ucrpc.FailedPrecondition, match="has sent values"):
-            stream.write_to(File(target))
+            method().write_to(File(target))
     assert target.read_bytes() == b"old"
 
     for rows in 5, 200_000:
