@@ -69,10 +69,8 @@ class Caller:
         if self._is_closed:
             raise ValueError("the channel is closed")
         _logging.forward()
-        settings = self._settings
-        if self._hooks is not None and (token := self._hooks.credentials()) is not None:
-            settings = dataclasses.replace(settings, credentials=token)
-        made = _native.Channel(settings, self._scope)
+        # If the credentials are a function, each use of the channel begins by setting them.
+        made = _native.Channel(self._settings, self._scope)
         # Other threads have run meanwhile. They must all get the same channel, which keeps the order of their calls.
         if self._native is None and not self._is_closed:
             self._native = made
@@ -194,7 +192,8 @@ class Caller:
 
         if self._hooks is None:
             return start(options)
-        return self._hooks.around(self._native or self._reopen(), method, options, start)
+        timeout = self._settings.timeout if isinstance(request, bytes) else None
+        return self._hooks.around(self._native or self._reopen(), method, options, start, timeout)
 
     def _has_deadline(self, options: CallOptions) -> bool:
         timeout = options.get("timeout")

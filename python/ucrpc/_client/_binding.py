@@ -147,7 +147,7 @@ class Binding:
         if (hooks := self._caller._hooks) is None:
             return self._start(channel, message, arrays, packed, is_deferred, self._options)
         steps = functools.partial(self._as_steps, channel, message, arrays, packed, is_deferred)
-        return hooks.around(channel, self.path, self._options, steps)
+        return hooks.around(channel, self.path, self._options, steps, self._caller._settings.timeout)
 
     def _as_steps(self, *arguments: Any) -> Steps[Any]:
         """Takes the arguments of `_start`, and gives the call's result."""

@@ -1,6 +1,7 @@
 """What a channel does in Python for each call: it renews its token, adds its metadata, and runs its interceptors."""
 
 import dataclasses
+import time
 from collections.abc import Callable
 from typing import Self, TypeVar
 
@@ -12,6 +13,9 @@ from ._channel_options import ChannelOptions
 from ._interceptors import ClientCall, ClientInterceptor, Interception
 
 T = TypeVar("T")
+
+# A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
+_NOTICEABLE = 0.001
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -49,19 +53,32 @@ class Hooks:
             channel.set_credentials(token)
 
     def begin(
-        self, channel: _native.Channel, method: str, options: CallOptions
+        self, channel: _native.Channel, method: str, options: CallOptions, default_timeout: float | None = None
     ) -> tuple[CallOptions, Interception | None]:
-        """Returns the options with which the call must start, and what must learn of its end."""
+        """Returns the options with which the call must start, and what must learn of its end.
+
+        The time for the token counts against the call's timeout. A stream has no `default_timeout`.
+        """
+        start = time.monotonic()
         self.renew(channel)
+        waited = time.monotonic() - start
         call = ClientCall(self.metadata | _metadata.to_dict(options.get("metadata") or {}), options.get("timeout"))
         interception = Interception(self.interceptors, method.removeprefix("/"), call) if self.interceptors else None
-        return {**options, "metadata": call.metadata, "timeout": call.timeout}, interception
+        timeout = call.timeout
+        if waited > _NOTICEABLE and (limit := default_timeout if timeout is None else timeout) is not None:
+            timeout = max(limit - waited, 0.0)
+        return {**options, "metadata": call.metadata, "timeout": timeout}, interception
 
     def around(
-        self, channel: _native.Channel, method: str, options: CallOptions, start: Callable[[CallOptions], Steps[T]]
+        self,
+        channel: _native.Channel,
+        method: str,
+        options: CallOptions,
+        start: Callable[[CallOptions], Steps[T]],
+        default_timeout: float | None,
     ) -> Steps[T]:
         """Runs a call that gets one message."""
-        options, interception = self.begin(channel, method, options)
+        options, interception = self.begin(channel, method, options, default_timeout)
         if interception is None:
             return (yield from start(options))
 
