@@ -116,7 +116,8 @@ async def act(chance: random.Random, channel: Any, step: int) -> None:
     remote = channel.proxy(Engine, NAME, timeout=timeout)
     calls: list[Callable[[], Any]] = [lambda: remote.load(step, placed(model(step)))] * 4
     calls += [lambda: remote.load(step, model(step, "int64")), lambda: break_off(channel, step)]
-    call = asyncio.ensure_future(chance.choice([*calls, lambda: read(remote)])())
+    calls.append(lambda: read(remote))
+    call = asyncio.ensure_future(chance.choice(calls)())
     if chance.random() < 0.3:
         asyncio.get_running_loop().call_later(chance.random() * 0.03, call.cancel)
 
