@@ -121,10 +121,11 @@ def _check_views(array: Any) -> None:
     if not is_long.any():
         return
 
-    # All views are valid if the bytes that they cover are, when those are cut wherever a view begins or ends.
+    # All views are valid if the runs that they cover are, and none of them begins or ends within a character.
     text = Text(views[is_long], buffers[2:])
-    data = b"".join(text.by_buffer()[0])
-    starts = text.runs.locate(text.starts)
-    cuts = np.unique(np.append(starts, starts + (text.ends - text.starts)))
-    parts = [None, arrow.py_buffer(cuts), arrow.py_buffer(data)]
-    arrow.Array.from_buffers(arrow.large_string(), len(cuts) - 1, parts).validate(full=True)
+    data = b"".join([*text.by_buffer()[0], b"\0"])
+    parts = [None, arrow.py_buffer(text.runs.before()), arrow.py_buffer(data)]
+    arrow.Array.from_buffers(arrow.large_string(), len(text.runs.starts), parts).validate(full=True)
+    for bounds in (text.starts, text.ends):
+        if (np.frombuffer(data, np.uint8)[text.runs.locate(bounds)] & 0xC0 == 0x80).any():
+            raise ValueError("a view begins or ends within a character of UTF-8")
