@@ -150,6 +150,7 @@ def test_a_reader_without_batches_sends_its_schema(channel: ucrpc.Channel) -> No
     remote = channel.proxy(Data, "test.Data")
     assert_same(remote.scan(0), [MIXED.slice(5)])
     assert_same(remote.scan(2), [MIXED] * 2)
+    assert_same(remote.batches(pa.RecordBatchReader.from_batches(MIXED.schema, [])), [MIXED.slice(5)])
 
 
 def test_arrow_on_asyncio(transport: str) -> None:

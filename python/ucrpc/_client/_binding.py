@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 from .. import _native
-from .._arrays import _device, _layout, _ndarrays
+from .._arrays import _arrow, _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._codec._arguments import ARGUMENTS, TypedSignature, UnknownSignature
@@ -295,7 +295,7 @@ class Binding:
         options: CallOptions = {**self._options, "send": {**arrays, ARGUMENTS: message}}
         if self._into is not None:
             options["into"] = self._into
-        return streams[0], options
+        return _arrow.with_schema(streams[0]), options
 
     def encode_request(self, item: Any) -> Encoded:
         return cast(TypedSignature, self._signature).encode_request(item)
