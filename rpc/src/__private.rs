@@ -23,6 +23,7 @@ use crate::client::ChannelBuilder;
 pub use crate::client::balance::shared_watch;
 pub use crate::client::call::decode_response;
 pub use crate::client::ending::CallEnd;
+pub use crate::client::idle_timer::IdleTimer;
 pub use crate::client::interceptor::{Interceptors, Seen};
 pub use crate::codec::checksum::crc32c_value;
 pub use crate::codec::compress::{CompressError, DecompressError};

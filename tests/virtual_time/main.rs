@@ -14,6 +14,7 @@ mod overload;
 mod relay;
 mod revocation;
 mod service;
+mod streams;
 mod timing;
 mod world;
 
@@ -71,6 +72,11 @@ const CASES: &[Case] = &[
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
     case!(timing::a_shutdown_waits_briefly_for_a_paused_client_which_loses_no_call, DIRECT, 2),
     case!(batches::callers_in_a_loop_keep_sharing_sends, &[Network::Unix], 3),
+    case!(streams::every_balancer_avoids_a_server_whose_streams_fail_or_hang, DIRECT, 1),
+    case!(streams::a_server_whose_streams_work_again_gets_its_share, DIRECT, 1),
+    case!(streams::quiet_subscriptions_and_readers_that_leave_eject_nobody, DIRECT, 2),
+    case!(streams::the_latency_of_a_stream_is_the_time_to_its_first_message, DIRECT, 2),
+    case!(streams::an_idle_timeout_limits_each_wait_and_no_pause_of_the_reader, ALL, 3),
     case!(cluster::the_first_burst_waits_briefly_for_more_servers_than_the_first, WITH_HANDSHAKE, 2),
     case!(cluster::the_faster_channel_of_a_group_gets_the_calls, DIRECT, 2),
     case!(cluster::keys_stay_with_their_servers_in_a_list_that_exceeds_the_descriptors, DIRECT, 1),

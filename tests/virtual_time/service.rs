@@ -79,6 +79,12 @@ pub(crate) enum Pace {
     /// It awaits a timer of this length first.
     ComputesAfter(Duration),
     Hangs,
+    /// `List` opens its stream, and fails it after this many responses.
+    StreamFailsAfter(u32),
+    /// `List` sends this many responses, and then nothing.
+    StreamHangsAfter(u32),
+    /// `List` fails each stream before this time.
+    StreamsFailUntil(Duration),
 }
 
 pub(crate) struct Handler {
@@ -103,7 +109,9 @@ impl testkit::echo::echo_server::Echo for Handler {
         let _running = self.begin(cx, &request);
         let time = ms(request.sleep_ms.into());
         match self.pace {
-            Pace::Awaits => sleep(time).await,
+            Pace::Awaits | Pace::StreamFailsAfter(_) | Pace::StreamHangsAfter(_) | Pace::StreamsFailUntil(_) => {
+                sleep(time).await
+            }
             Pace::Computes => clock::advance(time),
             Pace::ComputesInHalves => {
                 for _ in 0..2 {
@@ -130,12 +138,18 @@ impl testkit::echo::echo_server::Echo for Handler {
     /// Counts from zero, and spreads the request's time over the responses.
     async fn list(&self, cx: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
         let running = self.begin(cx, &request);
-        let gap = ms(request.sleep_ms.into()) / MESSAGES;
+        let (gap, pace) = (ms(request.sleep_ms.into()) / MESSAGES, self.pace);
 
         Ok(Streaming::new(stream::iter(0..MESSAGES).then(move |count| {
             let _until_the_stream_is_dropped = &running;
             async move {
-                sleep(gap).await;
+                let dead = || Err(Status::unavailable("the engine is dead"));
+                match pace {
+                    Pace::StreamFailsAfter(sent) if count == sent => return dead(),
+                    Pace::StreamsFailUntil(time) if clock::now() < time => return dead(),
+                    Pace::StreamHangsAfter(sent) if count == sent => std::future::pending().await,
+                    _ => sleep(gap).await,
+                }
                 Ok(EchoResponse { payload: count.to_be_bytes().to_vec().into() })
             }
         })))

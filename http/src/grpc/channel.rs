@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, select};
 use prost::Message;
 use ucrpc_rpc::{
-    __private::{CallEnd, Interceptors, Seen, decode_response, decode_response_message},
+    __private::{CallEnd, IdleTimer, Interceptors, Seen, decode_response, decode_response_message},
     Deadline, IntoAddress, Place, Status, Streaming,
     call::{CallStats, RawResponse, Response},
     client::{RawCall, RawCaller, StreamingCall},
@@ -131,6 +131,7 @@ impl GrpcChannel {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         Box::pin(async move {
             let (deadline, mut opened) = (call.options.deadline, None);
+            let idle = call.options.idle_timeout.map(IdleTimer::new);
             let work = async {
                 passed?;
                 let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
@@ -141,7 +142,7 @@ impl GrpcChannel {
             let response = result.inspect_err(|status| watch.end.report(Err(status)))?;
 
             let metadata = opened.as_ref().map(|exchange| exchange.metadata.clone());
-            let replies = Replies { exchange: opened, watch, deadline, decode };
+            let replies = Replies { exchange: opened, watch, deadline, idle, decode };
             Ok((response, messages::streaming(replies, Replies::arrived, Replies::wait).with_late_metadata(metadata)))
         })
     }
@@ -152,6 +153,7 @@ struct Replies<T> {
     exchange: Option<Exchange>,
     watch: Watch,
     deadline: Deadline,
+    idle: Option<IdleTimer>,
     decode: fn(Bytes) -> Result<T, Status>,
 }
 
@@ -166,9 +168,18 @@ impl<T> Replies<T> {
 
     async fn wait(mut self: Box<Self>) -> Option<(Result<T, Status>, Box<Self>)> {
         let message = match &mut self.exchange {
-            Some(exchange) => self.watch.channel.within(self.deadline, exchange.next()).await.transpose(),
+            Some(exchange) => {
+                let channel = &self.watch.channel;
+                let mut next = std::pin::pin!(channel.within(self.deadline, exchange.next()));
+                let in_time = std::future::poll_fn(|cx| match (next.as_mut().poll(cx), &mut self.idle) {
+                    (Poll::Pending, Some(idle)) => idle.poll(&channel.0.link.dispatcher, cx).map(Err),
+                    (polled, _) => polled,
+                });
+                in_time.await.transpose()
+            }
             None => None,
         };
+        self.idle.iter_mut().for_each(IdleTimer::stop);
         Some((self.pass(message)?, self))
     }
 

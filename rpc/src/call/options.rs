@@ -54,6 +54,8 @@ pub struct RareOptions {
     pub receive_into: Option<RecvBuf>,
     /// When to send a second request: see [`crate::client::Call::hedge_after`].
     pub hedge_after: Option<Duration>,
+    /// How long a stream's reader waits for one message: see [`crate::client::Call::idle_timeout`]. `None` leaves it to the channel.
+    pub idle_timeout: Option<Duration>,
     /// Attempts in total, instead of the channel's number.
     pub max_attempts: Option<u32>,
     pub(crate) routing: RoutingHint,
@@ -112,6 +114,7 @@ impl CallOptions {
             checksum_attachment: _,
             receive_into: _,
             hedge_after: _,
+            idle_timeout: _,
             max_attempts: _,
             routing: _,
             receive_into_list: _,
@@ -193,6 +196,7 @@ impl StaticDefault for RareOptions {
             stream: None,
             receive_into: None,
             hedge_after: None,
+            idle_timeout: None,
             max_attempts: None,
             routing: RoutingHint { among: Among::All, code: None },
             receive_into_list: None,
@@ -220,13 +224,14 @@ impl StaticDefault for RareOptions {
             stream,
             receive_into,
             hedge_after,
+            idle_timeout,
             max_attempts,
             routing,
             receive_into_list,
             opener,
         } = self;
         metadata.clear();
-        *opener = None;
+        (*opener, *idle_timeout) = (None, None);
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
         (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();

@@ -330,6 +330,12 @@ impl ChannelBuilder {
         self
     }
 
+    /// Sets the [`idle_timeout`](super::Call::idle_timeout) of streams that have none of their own. Default: `None`, which is no limit.
+    pub fn idle_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
+        self.settings.idle_timeout = timeout.into();
+        self
+    }
+
     /// What calls do while the server cannot be reached: wait until their deadline (`true`), or fail immediately
     /// (`false`, the default). Calls always wait for the first attempt to connect, and for the leader of an election.
     pub fn wait_for_ready(mut self, wait: bool) -> Self {

@@ -1,11 +1,14 @@
-//! Reports how a call has ended, to the channel's interceptors and counters. A stream does so long after its response.
+//! Reports how a call has ended, to the channel's interceptors and counters. A stream does so long after its response, and also tells
+//! the balancer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use super::balance::Outcome;
 use super::interceptor::{ClientInterceptor, EndedClientCall, Interceptors, Seen, dropped_call, guarded};
 use super::stats::Counters;
+use super::stream_attempt::StreamAttempt;
 use crate::Status;
 use crate::call::MethodName;
 
@@ -34,6 +37,8 @@ pub struct CallEnd {
     started: Instant,
     /// Set while a failure would have to be counted here.
     counters: Option<Arc<Counters>>,
+    /// Set from the opening of a channel's stream until its server's records have its outcome.
+    attempt: Option<StreamAttempt>,
 }
 
 debug!(CallEnd, |this| method: this.method);
@@ -41,7 +46,13 @@ debug!(CallEnd, |this| method: this.method);
 impl CallEnd {
     /// Prepares the report for the interceptors that have `seen` a call of `method` begin.
     pub fn new(interceptors: &Interceptors, seen: &Seen, method: &MethodName, started: Instant) -> Self {
-        Self { interceptors: interceptors.of(seen).to_vec(), method: method.clone(), started, counters: None }
+        Self {
+            interceptors: interceptors.of(seen).to_vec(),
+            method: method.clone(),
+            started,
+            counters: None,
+            attempt: None,
+        }
     }
 
     /// Counts a later failure in `counters`. The channel itself counts one that comes before the response.
@@ -49,8 +60,42 @@ impl CallEnd {
         self.counters = Some(counters);
     }
 
+    /// Takes over the attempt that has opened the call's stream.
+    pub(super) fn follow(&mut self, attempt: StreamAttempt) {
+        self.attempt = Some(attempt);
+    }
+
+    /// Says that the client streams, so that the server's latency is the time to the opening.
+    pub(super) fn note_client_streams(&mut self) {
+        self.attempt.iter_mut().for_each(StreamAttempt::report_latency);
+    }
+
+    /// Says that the reader has found no message.
+    #[inline]
+    pub(super) fn note_wait(&mut self) {
+        self.attempt.iter_mut().for_each(StreamAttempt::note_wait);
+    }
+
+    /// Counts the stream as a failure of its server, whatever result is reported.
+    pub(super) fn blame_server(&mut self) {
+        self.end_attempt(|_| Outcome::Failed);
+    }
+
+    /// Counts the stream as given up by its caller, whatever result is reported.
+    pub(super) fn blame_caller(&mut self) {
+        self.end_attempt(StreamAttempt::given_up);
+    }
+
+    fn end_attempt(&mut self, judge: impl FnOnce(&StreamAttempt) -> Outcome) {
+        if let Some(attempt) = self.attempt.take() {
+            let outcome = judge(&attempt);
+            attempt.end(outcome);
+        }
+    }
+
     /// Reports `result`, unless the end has been reported before.
     pub fn report(&mut self, result: Result<(), &Status>) {
+        self.end_attempt(|attempt| attempt.outcome(result));
         if let Some(counters) = self.counters.take().filter(|_| result.is_err()) {
             counters.failed.fetch_add(1, Ordering::Relaxed);
         }
@@ -63,7 +108,7 @@ impl CallEnd {
     #[inline]
     pub fn watch<T>(&mut self, next: &Option<Result<T, Status>>) {
         match next {
-            Some(Ok(_)) => {}
+            Some(Ok(_)) => self.attempt.iter_mut().for_each(StreamAttempt::note_message),
             Some(Err(status)) => self.report(Err(status)),
             None => self.report(Ok(())),
         }
@@ -74,6 +119,7 @@ impl Drop for CallEnd {
     fn drop(&mut self) {
         // A call that its caller drops has not failed.
         self.counters = None;
+        self.blame_caller();
         self.report(Err(&dropped_call()));
     }
 }

@@ -71,6 +71,7 @@ pub(super) struct Settings {
     /// The limits of methods that are declared with `stream`.
     pub(super) streaming: StreamConfig,
     pub(super) timeout: Option<Duration>,
+    pub(super) idle_timeout: Option<Duration>,
     /// The program has set it. On a paused clock, the default would end a handler that waits for a real thread or socket at once.
     pub(super) has_timeout: bool,
     /// The clock that timers follow in a test, besides the real one.

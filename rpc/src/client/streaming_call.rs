@@ -3,7 +3,7 @@
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prost::Message;
 use ucrpc_transport::{Error, ErrorKind};
@@ -13,6 +13,7 @@ use super::call::decode_response;
 use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::ending::CallEnd;
+use super::idle_timer::IdleTimer;
 use super::open_stream::OpenStream;
 use crate::alarm::Alarm;
 use crate::call::decode::decode_streamed_response;
@@ -25,6 +26,18 @@ use crate::{Code, Status};
 
 /// A call that takes or returns a [`Streaming`]. Dropping it cancels the call.
 pub type StreamingCall<T> = Pin<Box<dyn Future<Output = Result<T, Status>> + Send>>;
+
+impl<C, Req, T> Call<C, Req, Streaming<T>> {
+    /// Fails the stream with [`Code::ERPCTIMEDOUT`] when its reader has waited this long for one message, and cancels the call. The
+    /// balancer counts that as a failure of the server.
+    ///
+    /// The first wait begins when the stream is open, and time that the reader spends elsewhere does not count. A large message must
+    /// arrive whole within the timeout. `None` lifts [the channel's limit](super::ChannelBuilder::idle_timeout), as a subscription needs.
+    pub fn idle_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
+        self.options.idle_timeout = Some(timeout.into().unwrap_or(Duration::MAX));
+        self
+    }
+}
 
 /// The server streams: `T` comes back as [`Streaming`].
 impl<Req, T> IntoFuture for Call<Channel, Req, Streaming<T>>
@@ -108,6 +121,8 @@ impl Opened {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
+        let idle_timeout = call.options.idle_timeout.or(channel.inner.idle_timeout);
+        let idle = idle_timeout.map(|timeout| IdleTimer::new(timeout).with_clock(channel.inner.paused.as_ref()));
         let config = channel.inner.streaming.typed().of_kind(kind);
         let opens = Opens { config, is_upload: kind == StreamKind::Requests, is_byte_stream: false };
         let mut call = OpenStream::start(channel, call, opens);
@@ -115,7 +130,7 @@ impl Opened {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;
             let (reader, writer) = stream.split();
             writer.stream().allow_passing();
-            let replies = Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused };
+            let replies = Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused, idle };
             Ok(Self { response, replies, writer, end })
         })
     }
@@ -135,7 +150,8 @@ impl Opened {
         decode: fn(RawResponse) -> Result<T, Status>,
     ) -> Result<T, Status> {
         let Self { response, replies, writer, mut end } = self;
-        let result = Self::send_and_wait(response, replies, writer, requests).await.and_then(decode);
+        end.note_client_streams();
+        let result = Self::send_and_wait(response, replies, writer, requests, &mut end).await.and_then(decode);
         end.report(result.as_ref().map(drop));
         result
     }
@@ -146,6 +162,7 @@ impl Opened {
         mut replies: Replies,
         writer: StreamWriter,
         requests: Streaming<Req>,
+        report: &mut CallEnd,
     ) -> Result<RawResponse, Status> {
         let stream = writer.stream().clone();
         let mut sending = pin!(send_requests(writer, requests));
@@ -166,7 +183,10 @@ impl Opened {
         })
         .await;
         let mut raw = match (end, sent) {
-            (_, Some(Err(Unsent::Failed(status)))) => return Err(status),
+            (_, Some(Err(Unsent::Failed(status)))) => {
+                report.blame_caller();
+                return Err(status);
+            }
             (StreamEnd::Broken(status), _) => return Err(status),
             (StreamEnd::Said(last), _) => stream.decode_end(last)?.with_stats(first.stats),
             // brpc's server answered before it had the requests.
@@ -185,7 +205,8 @@ impl Opened {
         Req: Message + 'static,
         T: Message + Default + 'static,
     {
-        let Self { response, replies, writer, end } = self;
+        let Self { response, replies, writer, mut end } = self;
+        end.note_client_streams();
         let dispatcher = writer.stream().dispatcher().clone();
         let sending = send_requests(writer, requests);
         let sending = async move { drop(sending.await) };
@@ -207,6 +228,7 @@ struct Replies {
     alarm: Alarm,
     /// The same on the paused clock of a test.
     paused: PausedTimer,
+    idle: Option<IdleTimer>,
 }
 
 impl Replies {
@@ -252,10 +274,25 @@ impl Replies {
         self.reader.poll_decoded(attachment, cx, decode_streamed_response)
     }
 
+    /// Call this when there is no message. Resets the stream if the reader has waited for its idle timeout, and returns the error.
+    fn poll_idle(&mut self, end: &mut CallEnd, cx: &mut Context<'_>) -> Poll<Status> {
+        end.note_wait();
+        let (Some(idle), stream) = (&mut self.idle, self.reader.stream()) else { return Poll::Pending };
+        let status = ready!(idle.poll(stream.dispatcher(), cx));
+        end.blame_server();
+        stream.suspect_sides();
+        stream.reset();
+        Poll::Ready(status)
+    }
+
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse, mut end: CallEnd) -> Streaming<T> {
         let batches = BatchControl::of(self.reader.stream());
         let replies = Streaming::attaching(move |beside, cx| {
-            let next = ready!(self.poll_next(&mut beside.attachment, cx));
+            let next = match self.poll_next(&mut beside.attachment, cx) {
+                Poll::Ready(next) => next,
+                Poll::Pending => Some(Err(ready!(self.poll_idle(&mut end, cx)))),
+            };
+            self.idle.iter_mut().for_each(IdleTimer::stop);
             end.watch(&next);
             Poll::Ready(next)
         });

@@ -507,8 +507,7 @@ impl Picked {
         let (subchannel, nanos) = (&*self.conn.subchannel, || took().as_nanos() as u64);
         subchannel.health.note(outcome, self.is_sample.then(nanos));
         if let (Some(is_timed), Some(membership)) = (self.is_timed.take(), &subchannel.membership) {
-            let outcome =
-                if outcome == Outcome::Unavailable && self.is_addressed { Outcome::Rejected } else { outcome };
+            let outcome = if self.is_addressed { outcome.of_chosen_server() } else { outcome };
             membership.load.end(is_timed, outcome, nanos(), self.key);
         }
     }

@@ -10,6 +10,7 @@ use crate::call::{CallOptions, ResponseMemory};
 use crate::client::balance::Outcome;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::mailbox::{MailReceiver, Mailbox};
+use crate::client::stream_attempt::StreamAttempt;
 use crate::client::subchannel::Picked;
 use crate::nested;
 
@@ -109,6 +110,11 @@ impl Attempt {
     #[inline(always)]
     pub(super) fn ended(&mut self, outcome: Outcome, latency: Duration) {
         self.picked.report(outcome, || latency.saturating_sub(self.waited));
+    }
+
+    /// Hands the server's records to the stream that the response has opened. The call has `started` at that time.
+    pub(super) fn continue_as_stream(&mut self, started: Instant) -> StreamAttempt {
+        StreamAttempt::new(&mut self.picked, started + self.waited)
     }
 
     pub(super) fn is_unsent(&self) -> bool {

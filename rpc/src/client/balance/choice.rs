@@ -76,6 +76,14 @@ pub(crate) enum Outcome {
     Cancelled,
 }
 
+impl Outcome {
+    /// The outcome for a caller that has chosen the server itself, and may just be asking whether it has a method.
+    #[inline]
+    pub(crate) fn of_chosen_server(self) -> Self {
+        if self == Self::Unavailable { Self::Rejected } else { self }
+    }
+}
+
 #[derive(Debug, Default)]
 struct Nanos(AtomicU32);
 
@@ -93,7 +101,7 @@ impl Nanos {
 
 /// What a client knows of a server, in one cache line.
 ///
-/// Only `attempts` is exact. The other fields are estimates that guard no memory: if two threads write at the same moment,
+/// Only `attempts` and `streams` are exact. The other fields are estimates that guard no memory: if two threads write at the same moment,
 /// one answer does not count, or two attempts are timed.
 #[derive(Debug, Default)]
 #[repr(align(64))]
@@ -115,7 +123,7 @@ pub(crate) struct Load {
     healthy_from: AtomicU64,
     /// No server is healthy.
     all_fail: AtomicBool,
-    /// The open streams, which `attempts` counts as in flight.
+    /// The attempts that have opened a stream. `attempts` counts them until the stream ends.
     streams: AtomicU32,
     /// Ticks since the last answer.
     quiet: AtomicU32,
@@ -162,7 +170,7 @@ impl Load {
     #[cold]
     fn end_badly(&self, is_timed: bool, outcome: Outcome, took: f32, key: u16) {
         let (latency, median, failures) = (self.latency.get(), self.median.get(), self.failures.load(Relaxed));
-        let longest = LONGEST_FAILURE.max(10.0 * OUTLIER * self.median_answer.get());
+        let longest = self.longest();
         if let Outcome::Rejected | Outcome::Cancelled = outcome {
             // An answer would have taken even longer.
             let counts = if outcome == Outcome::Rejected { is_timed } else { failures < EJECT_AFTER };
@@ -191,6 +199,11 @@ impl Load {
         } else if failures < EJECT_AFTER || is_timed {
             self.eject(failures_now);
         }
+    }
+
+    /// The most nanoseconds that a failure or a stream's first message counts as.
+    fn longest(&self) -> f32 {
+        LONGEST_FAILURE.max(10.0 * OUTLIER * self.median_answer.get())
     }
 
     /// Returns true if `took`, in nanoseconds, is far above the median latency.
@@ -226,14 +239,31 @@ impl Load {
         self.clear_failures();
     }
 
-    /// The server has so many open streams.
-    pub(crate) fn set_streams(&self, streams: usize) {
-        let before = self.streams.swap(streams as u32, Relaxed);
-        self.attempts.fetch_add((streams as u64).wrapping_sub(before.into()), Relaxed);
+    /// Counts an attempt as an open stream, which waits for no answer and may be quiet for as long as it likes. Returns true if the
+    /// stream is the probe of an ejected server. Any other one lets the next attempt be timed.
+    pub(crate) fn open_stream(&self, is_timed: bool) -> bool {
+        self.streams.fetch_add(1, Relaxed);
+        self.quiet.store(0, Relaxed);
+        let is_probe = is_timed && self.failures.load(Relaxed) >= EJECT_AFTER;
+        if is_timed && !is_probe {
+            self.timing.store(0, Relaxed);
+        }
+        is_probe
     }
 
-    pub(crate) fn streams(&self) -> u32 {
-        self.streams.load(Relaxed)
+    /// Learns the latency of an open stream. The server's failures stay, because the stream may still fail.
+    pub(crate) fn note_stream_latency(&self, nanos: u64) {
+        if self.failures.load(Relaxed) < EJECT_AFTER {
+            let took = ((nanos as i64 | 1) as f32).min(self.longest());
+            self.answer.set(took);
+            self.learn(took);
+        }
+    }
+
+    /// Ends the attempt of an [open stream](Self::open_stream), whose latency was `nanos`.
+    pub(crate) fn end_stream(&self, is_probe: bool, outcome: Outcome, nanos: u64, key: u16) {
+        self.end(is_probe, outcome, nanos.min(self.longest() as u64), key);
+        self.streams.fetch_sub(1, Relaxed);
     }
 
     /// The latency, or else the median. Until there is a median, it is the same for all servers.
@@ -254,7 +284,7 @@ impl Load {
 
     /// The attempts that wait for their answer.
     pub(crate) fn in_flight(&self) -> u32 {
-        self.active().saturating_sub(self.streams())
+        self.active().saturating_sub(self.streams.load(Relaxed))
     }
 
     /// Those, and the open streams.

@@ -473,9 +473,6 @@ impl DiscoveryTask {
 /// Updates the load of the open servers after so many ticks.
 fn upkeep(endpoints: &EndpointSet, ticks: u32) {
     let open = &endpoints.snapshot().whole.open;
-    for Candidate { server, load, .. } in open.all().iter().filter(|open| open.load.streams() > 0) {
-        load.set_streams(server.subchannels().streams());
-    }
     if !matches!(endpoints.balance, Balance::Ring(_)) {
         open.eject_silent(ticks);
     }

@@ -231,8 +231,6 @@ impl EndpointSet {
         }
         if search.for_stream {
             picked.conn.subchannel.has_streamed.store(true, Ordering::Relaxed);
-            // The discovery task lowers the number when streams end.
-            server.shared.load.set_streams(server.subchannels().streams() + 1);
         }
         picked
     }

@@ -71,10 +71,11 @@ pub struct ServerHealth {
     pub is_paused: bool,
     /// True if the balancer has ejected the server after repeated failures, such as timeouts or `unavailable`.
     pub is_ejected: bool,
-    /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count.
+    /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count. A stream counts
+    /// when it ends.
     pub failures: u32,
     /// How long answers take: a moving average over about eight of them. `None` before the first. While many calls are in
-    /// flight, only every eighth answer counts.
+    /// flight, only every eighth answer counts. If only the server streams, the first message is the answer.
     pub latency: Option<Duration>,
     /// The latency by which the server is chosen. Failures raise it, and without answers it moves to the median of all
     /// servers. `None` before the first answer, and on a channel to one address.
@@ -93,7 +94,7 @@ pub struct ServerHealth {
     pub is_near: bool,
     /// Attempts for which the server was chosen, over all its connections.
     pub calls: u64,
-    /// Attempts that wait for its answer.
+    /// Attempts that wait for its answer. Open streams are not among them.
     pub in_flight: u64,
     /// For people: why it is not open, is passed over, is near, or is on TCP. May be empty.
     pub why: String,
@@ -119,14 +120,20 @@ impl Health {
                 if self.failures.load(Ordering::Relaxed) != 0 {
                     self.failures.store(0, Ordering::Relaxed);
                 }
-                let Some(latest) = nanos.map(|nanos| nanos | 1) else { return };
-                let average = match self.latency.load(Ordering::Relaxed) {
-                    0 => latest,
-                    before => before - before / 8 + latest / 8,
-                };
-                self.latency.store(average, Ordering::Relaxed);
+                nanos.into_iter().for_each(|nanos| self.note_latency(nanos));
             }
         }
+    }
+
+    /// Adds a sample to the moving average of the latency.
+    #[inline]
+    pub(crate) fn note_latency(&self, nanos: u64) {
+        let latest = nanos | 1;
+        let average = match self.latency.load(Ordering::Relaxed) {
+            0 => latest,
+            before => before - before / 8 + latest / 8,
+        };
+        self.latency.store(average, Ordering::Relaxed);
     }
 
     /// The failures in a row, and how long answers take.

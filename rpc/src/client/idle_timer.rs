@@ -1,0 +1,53 @@
+//! Limits how long the reader of a stream waits for one message.
+
+use std::sync::Weak;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::Dispatcher;
+
+use crate::alarm::Alarm;
+use crate::testing::{PausedClock, PausedTimer};
+use crate::{Code, Status};
+
+/// The timer of [`Call::idle_timeout`](super::Call::idle_timeout). It runs from the first poll that finds no message.
+pub struct IdleTimer {
+    timeout: Duration,
+    /// When the current wait ends, on the real clock and on the paused one of a test.
+    wait: Option<(Option<Instant>, PausedTimer)>,
+    alarm: Alarm,
+    paused: Weak<PausedClock>,
+}
+
+debug!(IdleTimer, |this| timeout: this.timeout);
+
+impl IdleTimer {
+    /// A timer that does not run yet.
+    pub fn new(timeout: Duration) -> Self {
+        Self { timeout, wait: None, alarm: Alarm::default(), paused: Weak::new() }
+    }
+
+    /// Makes the timer follow the paused clock of a test too.
+    pub(super) fn with_clock(self, paused: Option<&Weak<PausedClock>>) -> Self {
+        Self { paused: paused.cloned().unwrap_or_default(), ..self }
+    }
+
+    /// Ends the current wait, because the reader has got a message.
+    #[inline]
+    pub fn stop(&mut self) {
+        self.wait = None;
+    }
+
+    /// Ready with the stream's error when the wait has lasted too long. Call this whenever the reader finds no message.
+    pub fn poll(&mut self, dispatcher: &Dispatcher, cx: &mut Context<'_>) -> Poll<Status> {
+        let (until, paused) = self.wait.get_or_insert_with(|| {
+            let until = Instant::now().checked_add(self.timeout);
+            (until, until.map_or_default(|_| PausedTimer::new(&self.paused, self.timeout)))
+        });
+        if !paused.fires(cx) && self.alarm.poll(dispatcher, *until, cx).is_pending() {
+            return Poll::Pending;
+        }
+        let text = format!("no message came for {:?}, which is the stream's idle_timeout", self.timeout);
+        Poll::Ready(Status::new(Code::ERPCTIMEDOUT, text))
+    }
+}
