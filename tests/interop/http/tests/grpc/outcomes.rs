@@ -137,6 +137,19 @@ async fn both_channels_have_the_same_rule_for_deadlines() {
     tokio::join!(check!(Channel), check!(GrpcChannel));
 }
 
+#[tokio::test]
+async fn an_idle_timeout_ends_a_stream_of_grpc_that_hangs() {
+    let (server, address) = start(builder());
+    let client = MirrorClient::new(GrpcChannel::builder(format!("tcp://{address}")).connect_lazy().unwrap());
+    let call = client.repeat(Note { count: 0, ..hang() }).idle_timeout(Duration::from_millis(50));
+    let mut notes = call.await.unwrap();
+
+    let status = soon(notes.next()).await.unwrap().unwrap_err();
+    assert!(status.code() == Code::ERPCTIMEDOUT && status.message().contains("idle_timeout"), "{status}");
+    assert_eq!(notes.next().await, None);
+    PATIENTLY.until("the handler ends", || server.stats().running == 0).await;
+}
+
 /// The alert for calls that get no answer leaves these methods out, because subscriptions end by being cancelled.
 #[tokio::test]
 async fn the_metrics_name_the_methods_that_return_streams() {
