@@ -44,7 +44,7 @@ pub use options::{CallOptions, RareOptions};
 pub(crate) use peer::Identity;
 pub use peer::Peer;
 pub use raw_message::RawMessage;
-pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response, ResponseParts};
+pub(crate) use response::{Decoded, Unmerged};
 pub(crate) use trace_parent::TraceContext;
 pub use trace_parent::TraceParent;

@@ -10,12 +10,17 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, key_len};
 
 use crate::call::decode::decode_response_message;
+use crate::call::{RawResponse, Unmerged};
 use crate::wire::record;
 use crate::{Code, Status};
 
-/// The messages of a merged call's parts. They stay with its raw response until the caller, who knows their type, can compare them.
-#[derive(Debug, Clone)]
-pub(crate) struct Unmerged(Vec<Bytes>);
+impl RawResponse {
+    /// If this is the response of a merged call, compares its parts now that their type is known.
+    #[inline]
+    pub(crate) fn finish_merge<M: Message + Default>(&mut self) -> Result<(), Status> {
+        self.unmerged.take().map_or(Ok(()), |parts| parts.merge_into::<M>(&mut self.message))
+    }
+}
 
 impl Unmerged {
     /// Returns the messages in a row, which is protobuf's own merge, and the parts as slices of that.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Metadata;
-use super::merge::Unmerged;
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings};
 
@@ -58,13 +57,9 @@ pub struct RawResponse {
     pub(crate) unmerged: Option<Box<Unmerged>>,
 }
 
-impl RawResponse {
-    /// If this is the response of a merged call, compares its parts now that their type is known.
-    #[inline]
-    pub(crate) fn finish_merge<M: prost::Message + Default>(&mut self) -> Result<(), crate::Status> {
-        self.unmerged.take().map_or(Ok(()), |parts| parts.merge_into::<M>(&mut self.message))
-    }
-}
+/// The messages of a merged call's parts. They stay with its raw response until the caller, who knows their type, can compare them.
+#[derive(Debug, Clone)]
+pub(crate) struct Unmerged(pub(super) Vec<Bytes>);
 
 /// A response between its frame and its caller: a [`RawResponse`] without statistics. It is small because it is moved
 /// often.

@@ -11,8 +11,9 @@ use prost::Message;
 use ucrpc_transport::__private::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
+use crate::call::Unmerged;
 use crate::call::decode::decode_response_message;
-use crate::call::merge::{Unmerged, merge};
+use crate::call::merge::merge;
 use crate::call::{Among, RawResponse, Response};
 use crate::client::call::decode_polled;
 use crate::client::subchannel::Found;
