@@ -3,12 +3,13 @@
 //!
 //! The `framer` cuts frames and `parts` decodes them, and all leave in order through the `outbox`. `core` has a connection's table of
 //! streams, and the `state` of each. `calls` and `host` open streams, `writing` and `receiving` move their messages, and `window` and
-//! `credit` limit how many are under way.
+//! `credit` limit how many are under way. `closing` keeps a connection open for the last ones.
 
 mod abandoned;
 mod backpressure;
 mod batches;
 mod calls;
+mod closing;
 mod core;
 pub(crate) mod credit;
 mod flow;

@@ -8,7 +8,7 @@
 //! and a `futures_sink::Sink` of outgoing messages, and can be split.
 //!
 //! brpc's streams have no half-close. [`ByteStream::close`] ends both directions. Messages that arrived before can still
-//! be read. A side that only writes knows that everything was read when the peer closes the stream. If a side drops both
+//! be read, and [`ByteStream::finish`] tells the writer whether all have arrived. If a side drops both
 //! halves without closing the stream, its peer gets an error instead of the end.
 //!
 //! # Methods with `stream`, and brpc

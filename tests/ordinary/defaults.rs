@@ -2,7 +2,7 @@
 
 use futures_util::TryStreamExt;
 use testkit::echo::{Service, Way};
-use testkit::relay::Relay;
+use testkit::relay::{Pass, Relay};
 use tokio::sync::mpsc;
 use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
 use ucrpc::{Bytes, CallContext, Channel, MemoryRegion, Server, Status};
@@ -16,6 +16,7 @@ use crate::serving::{LONG, serve};
 pub const CASES: &[Case] = cases![
     a_retry_fills_the_range_that_a_broken_response_has_torn: &[TCP],
     a_closed_stream_arrives_although_its_sender_exits: EVERYWHERE,
+    an_exit_waits_for_as_long_as_a_slow_link_takes: &[TCP],
     sends_and_exits: &[],
 ];
 
@@ -61,6 +62,23 @@ async fn a_closed_stream_arrives_although_its_sender_exits(over: &'static Over) 
         assert!(reports.recv().await.unwrap().unwrap().into_iter().eq(lengths(large)));
         assert!(tokio::task::spawn_blocking(move || sender.wait()).await.unwrap().success());
     }
+}
+
+/// The messages take longer than a connection's `linger`.
+async fn an_exit_waits_for_as_long_as_a_slow_link_takes(over: &'static Over) {
+    const BYTES_A_SECOND: f64 = 140_000.0;
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let server = serve(over, Server::builder(), Reads(report));
+    let slowly = |bytes: &[u8]| {
+        std::thread::sleep(std::time::Duration::from_secs_f64(bytes.len() as f64 / BYTES_A_SECOND));
+        Pass::All
+    };
+    let relay = Relay::start(server.address(), move |link| link.forward_through(slowly, |_| Pass::All));
+
+    let mut sender = Peer::start(over.name, "sends_and_exits");
+    sender.write_line(&format!("return 0 {}", relay.address()));
+    assert!(tokio::task::spawn_blocking(move || sender.wait()).await.unwrap().success());
+    assert!(reports.recv().await.unwrap().unwrap().into_iter().eq(lengths(0)));
 }
 
 async fn sends_and_exits(_: &'static Over) {

@@ -20,6 +20,7 @@ use crate::unary::{bytes_of, request};
 pub const CASES: &[Case] = cases![
     a_server_can_write_and_close_a_stream,
     stream_messages_before_a_close_still_arrive,
+    finish_says_whether_all_messages_have_arrived,
     a_refused_stream_fails_its_call,
     callers_get_the_response_whatever_becomes_of_the_stream,
     a_stream_breaks_when_its_server_is_gone,
@@ -104,6 +105,53 @@ fn stream_messages_before_a_close_still_arrive(bed: &Bed) {
         stream.close();
         assert_eq!(hear.recv_timeout(Duration::from_secs(30)).unwrap(), (200, true));
     }
+}
+
+/// Hands its streams to the test.
+struct Hands(std::sync::mpsc::Sender<ucrpc::raw::streaming::ByteStream>);
+
+impl echo::echo_server::Echo for Hands {
+    async fn echo(&self, context: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+        self.0.send(StreamOffer::from_context(context)?.accept(context, StreamConfig::default())?).unwrap();
+        Ok(EchoResponse::default())
+    }
+}
+
+fn finish_says_whether_all_messages_have_arrived(bed: &Bed) {
+    let (hand, accepted) = std::sync::mpsc::channel();
+    let server = bed.serve(Server::builder().service(EchoServer::new(Hands(hand))));
+    let channel = bed.channel(&server).max_streams(1).connect_lazy().unwrap();
+    let client = EchoClient::new(channel.clone());
+    let open = async |client_writes| {
+        let (_, own) = client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await.unwrap();
+        let peer = accepted.recv().unwrap();
+        if client_writes { (own, peer) } else { (peer, own) }
+    };
+    channel.block_on(async {
+        for client_writes in [true, false] {
+            // The answer needs no reader, and both sides learn the result.
+            let (mut writer, mut reader) = open(client_writes).await;
+            for len in [0, 10, 300_000] {
+                writer.send(bytes_of(len, len)).await.unwrap();
+            }
+            writer.finish().await.unwrap();
+            for len in [0, 10, 300_000] {
+                assert!(reader.next().await.unwrap().unwrap() == bytes_of(len, len));
+            }
+            assert!(reader.next().await.is_none());
+            reader.finish().await.unwrap();
+
+            // The message crosses the reader's close, unless that has arrived already.
+            let (mut writer, reader) = open(client_writes).await;
+            reader.close();
+            let was_sent = writer.send(Bytes::new()).await.is_ok();
+            assert_eq!(writer.finish().await.err().map(|status| status.code()), was_sent.then_some(Code::ECLOSE));
+
+            let (writer, reader) = open(client_writes).await;
+            drop(reader);
+            assert_eq!(writer.finish().await.unwrap_err().code(), Code::ECONNRESET);
+        }
+    });
 }
 
 fn a_refused_stream_fails_its_call(bed: &Bed) {

@@ -65,7 +65,7 @@ impl Connection {
     pub fn into_bytes(self) -> (ByteReader, ByteWriter) {
         let (sender, receiver) = self.split();
         sender.shared().pieces.get_or_init(Pieces::default);
-        sender.shared().closes_at_exit.get_or_init(|| Box::new(|| true));
+        sender.shared().at_exit.get_or_init(|| Box::new(|| crate::shared::farewell::AtExit::Close));
         sender.shared().dispatcher.farewell.note_streams();
         let reader = ByteReader { receiver, chunk: Bytes::new(), ended: false };
         (reader, ByteWriter { sender, grows: false, ended: false, linger: None })

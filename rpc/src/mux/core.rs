@@ -17,7 +17,7 @@ use super::credit::link::Link;
 use super::outbox::Outbox;
 use super::reading::Reading;
 use super::received::{AtLimit, Budget};
-use super::state::{SendState, StreamEnd, StreamState};
+use super::state::{Delivery, SendState, StreamEnd, StreamState};
 use crate::call::encode_error;
 use crate::file::Client;
 use crate::side::{Path, Sides};
@@ -129,19 +129,6 @@ impl StreamCore {
         self.finish(state, farewell, StreamEnd::Closed);
     }
 
-    /// Closes the stream, and delays the process's exit until the peer has received the stream's messages.
-    pub(crate) fn close_and_linger(self: &Arc<Self>) {
-        let table = Arc::downgrade(&self.table);
-        let is_flushed = |table: Arc<Streams>| {
-            let cx = &mut Context::from_waker(table.task.get().unwrap_or(Waker::noop()));
-            table.is_flushed() && table.poll_sides_closed(cx).is_ready()
-        };
-        ucrpc_transport::__private::close_at_exit(&self.lock().outbox.sender, move || {
-            table.upgrade().is_none_or(is_flushed)
-        });
-        self.close();
-    }
-
     /// Breaks the stream, and tells the peer.
     pub(crate) fn reset(self: &Arc<Self>) {
         let mut state = self.lock();
@@ -189,6 +176,9 @@ impl StreamCore {
     }
 
     pub(super) fn end(&self, mut state: MutexGuard<'_, StreamState>, end: StreamEnd) {
+        if matches!(state.delivery, Delivery::Awaited) {
+            return self.on_answer(state, Err(end.into_status()));
+        }
         state.on_end(end);
         let is_abandoned = state.is_abandoned();
         wake(state);
@@ -270,7 +260,7 @@ impl StreamCore {
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
         let is_kept = matches!(meta.kind, StreamFrameKind::Data | ATTACHMENT)
             || (meta.kind == StreamFrameKind::End && state.serves);
-        if is_kept && !state.wire.is_opening() {
+        if is_kept && state.wire.is_open() {
             data = self.count_unread(&mut state, data);
         } else if meta.kind == PACK && !data.is_empty() && state.reads_packs() {
             self.on_pack(state, data);
@@ -328,6 +318,7 @@ impl StreamCore {
             }
         };
         match event {
+            StreamEvent::None if matches!(state.delivery, Delivery::Awaited) => self.on_frame_after_close(state, meta),
             StreamEvent::None if meta.kind == GRANT => {
                 state.grants.note_grant(meta);
                 wake(state);
@@ -349,7 +340,7 @@ impl StreamCore {
                 wake(state);
             }
             StreamEvent::End(last) => self.end(state, StreamEnd::Said(last)),
-            StreamEvent::Closed => self.end(state, StreamEnd::Closed),
+            StreamEvent::Closed => self.on_close(state, meta),
             StreamEvent::Reset => {
                 let why = self.reset_by_peer(&state);
                 self.end(state, StreamEnd::Broken(why));
@@ -373,6 +364,10 @@ pub(crate) struct Streams {
     pub(crate) sides: Option<Arc<Sides>>,
     /// How many streams have frames that a task still has to send. The streams may have ended.
     draining: AtomicUsize,
+    /// How many streams of the table only wait for the answer to their Close.
+    pub(super) unanswered: AtomicUsize,
+    /// A stream of bytes was closed towards a peer that does not answer.
+    pub(super) has_unconfirmed: AtomicBool,
     open: Mutex<FxHashMap<i64, Arc<StreamCore>>>,
     abandoned: Mutex<Abandoned>,
     /// The length of `open`, for those that do not need its lock.
@@ -385,7 +380,7 @@ pub(crate) struct Streams {
     /// The limits of methods that are declared with `stream`, and of pushed streams.
     pub(super) config: StreamConfig,
     /// Wakes the task that serves or reads the connection.
-    task: OnceLock<Waker>,
+    pub(super) task: OnceLock<Waker>,
     /// The task is woken at the end of each stream.
     watches_ends: AtomicBool,
     /// The task is woken when the last stream ends.
@@ -425,6 +420,8 @@ impl Streams {
             dispatcher,
             sides,
             draining: AtomicUsize::new(0),
+            unanswered: AtomicUsize::new(0),
+            has_unconfirmed: AtomicBool::new(false),
             open,
             abandoned: Mutex::default(),
             len,
@@ -442,7 +439,7 @@ impl Streams {
         })
     }
 
-    fn remove(&self, id: i64, is_abandoned: bool) {
+    pub(super) fn remove(&self, id: i64, is_abandoned: bool) {
         // This comes first, so that a frame finds the stream in one of the two.
         if is_abandoned {
             self.abandoned.lock().insert(id);
@@ -510,7 +507,9 @@ impl Streams {
         peer: Option<&StreamSettings>,
     ) -> Result<Arc<StreamCore>, Status> {
         let mut open = self.open.lock();
-        if open.len() >= self.max {
+        // The application counts a stream as gone when it has closed it. A peer that never answers still meets a limit.
+        let closed = self.unanswered.load(Ordering::Acquire).min(self.max);
+        if open.len().saturating_sub(closed) >= self.max {
             let side = if peer.is_none() { "client" } else { "server" };
             let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
             return Err(Status::new(Code::ELIMIT, text));
@@ -620,7 +619,7 @@ impl Streams {
         Client::of(&self.sender.observer())
     }
 
-    /// The number of open streams.
+    /// The number of streams that are open, or wait for the answer to their Close.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
     }

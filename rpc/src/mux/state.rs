@@ -24,6 +24,24 @@ pub(crate) enum StreamEnd {
     Broken(Status),
 }
 
+impl StreamEnd {
+    /// The error of a write after this end.
+    pub(super) fn into_status(self) -> Status {
+        match self {
+            Self::Closed | Self::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
+            Self::Broken(status) => status,
+        }
+    }
+}
+
+/// Whether the peer has received all messages of a stream of bytes: see [`super::closing`].
+pub(super) enum Delivery {
+    Unknown,
+    /// This side has closed the stream, and the peer will answer.
+    Awaited,
+    Known(Result<(), Status>),
+}
+
 /// What this side may still add to the stream's outbox.
 ///
 /// ```text
@@ -63,6 +81,7 @@ pub(crate) struct StreamState {
     recv: RecvState,
     /// Why the stream is closed.
     pub(crate) end: Option<StreamEnd>,
+    pub(super) delivery: Delivery,
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) passes: Passes,
@@ -84,6 +103,7 @@ impl StreamState {
             send: SendState::Opening,
             recv: RecvState::Open,
             end: None,
+            delivery: Delivery::Unknown,
             received: Received::default(),
             grants: Grants::default(),
             passes: Passes::default(),
@@ -194,8 +214,7 @@ impl StreamState {
     pub(super) fn ended(&self) -> Option<Status> {
         self.end.as_ref().map(|end| match end {
             StreamEnd::Closed if self.serves_call() => given_up(),
-            StreamEnd::Closed | StreamEnd::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
-            StreamEnd::Broken(status) => status.clone(),
+            end => end.clone().into_status(),
         })
     }
 

@@ -92,7 +92,12 @@ pub(crate) struct ServerInner {
 impl ServerInner {
     /// No services, and the default limits.
     pub(super) fn new() -> Self {
-        Self { max_message: MAX_MESSAGE_SIZE, max_streams: 1024, ready: AtomicBool::new(true), ..Self::default() }
+        Self {
+            max_message: MAX_MESSAGE_SIZE,
+            max_streams: crate::mux::MAX_STREAMS,
+            ready: AtomicBool::new(true),
+            ..Self::default()
+        }
     }
 
     /// Counts a call that gets no handler.

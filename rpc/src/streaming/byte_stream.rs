@@ -187,6 +187,31 @@ impl StreamWriter {
         self.owner.0.close_and_linger();
     }
 
+    /// Closes the stream as [`Self::close`] does, and waits until the peer's process has received all messages. They may still be unread.
+    ///
+    /// # Errors
+    ///
+    /// Why messages may be missing: the stream broke, or [`Code::ECLOSE`](crate::Code::ECLOSE) if the peer closed it before it had all
+    /// of them. `FailedPrecondition` if the peer is brpc or ucrpc 0.2, which confirm nothing.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future after its first poll loses only the answer, unless a message of an interrupted `send` or `feed` still waits.
+    pub async fn finish(mut self) -> Result<(), Status> {
+        if self.pending.is_some() {
+            std::future::poll_fn(|cx| self.poll_write(false, cx)).await?;
+        }
+        let stream = self.stream();
+        stream.close_and_linger();
+        std::future::poll_fn(|cx| match stream.poll_delivery(cx) {
+            Poll::Pending if nested::parks_thread(cx) && stream.dispatcher().is_current() => {
+                Poll::Ready(Err(nested::deadlock()))
+            }
+            delivery => delivery,
+        })
+        .await
+    }
+
     /// Sends what waits. Ready when the transport has all of it, or could have it if there were not `more` to come.
     pub(super) fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let stream = &self.owner.0;
@@ -326,6 +351,15 @@ impl ByteStream {
     /// unless the peer takes nothing for 10 s.
     pub fn close(self) {
         self.writer.close();
+    }
+
+    /// Closes the stream, and waits until the peer has received all messages: see [`StreamWriter::finish`].
+    ///
+    /// # Errors
+    ///
+    /// As [`StreamWriter::finish`].
+    pub async fn finish(self) -> Result<(), Status> {
+        self.writer.finish().await
     }
 }
 

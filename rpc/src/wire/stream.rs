@@ -137,6 +137,7 @@ struct Peer {
     ends: bool,
     attachments: bool,
     packs: bool,
+    has_kind: bool,
     /// What messages and ends for it name as their source.
     source: Option<i64>,
     /// Its window, or 0 if it has not announced that.
@@ -244,6 +245,7 @@ impl Stream {
                 ends: peer.ends,
                 attachments: peer.attachments,
                 packs: peer.packs,
+                has_kind: peer.kind.is_some(),
                 source: Some(self.id),
                 window: 0,
             });
@@ -261,6 +263,17 @@ impl Stream {
     /// Whether this is the client's side, and the response has not arrived.
     pub(crate) fn is_opening(&self) -> bool {
         self.phase == Phase::Opening
+    }
+
+    /// Returns true between the response and the stream's end.
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.phase == Phase::Open
+    }
+
+    /// Returns true if the peer's settings name the stream's kind. Such a peer answers a Close.
+    pub(crate) fn peer_has_kind(&self) -> bool {
+        self.peer.is_some_and(|peer| peer.has_kind)
     }
 
     /// Whether either side has closed or reset the stream.
@@ -598,8 +611,11 @@ impl Stream {
     pub fn close(&mut self) -> Option<StreamFrameMeta> {
         let was_open = self.phase == Phase::Open;
         self.end(StreamEvent::None);
-        let peer = self.peer.filter(|_| was_open)?;
-        Some(StreamFrameMeta::new(StreamFrameKind::Close, peer.id, peer.source))
+        self.close_frame().filter(|_| was_open)
+    }
+
+    pub(crate) fn close_frame(&self) -> Option<StreamFrameMeta> {
+        self.peer.map(|peer| StreamFrameMeta::new(StreamFrameKind::Close, peer.id, peer.source))
     }
 
     /// Breaks the stream off. If this returns a frame, send it to the peer.

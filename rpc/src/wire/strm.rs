@@ -159,7 +159,7 @@ pub struct StreamFrameMeta {
     pub kind: StreamFrameKind,
     /// In a data frame: whether the next data frame continues the message.
     pub has_continuation: Option<bool>,
-    /// In a feedback frame: bytes of messages consumed since the stream was opened.
+    /// In a feedback frame: bytes of messages consumed since the stream was opened. In a Close: messages received.
     pub consumed_size: Option<i64>,
 }
 

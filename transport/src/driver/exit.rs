@@ -16,7 +16,14 @@ use crate::{
     lock::Mutex,
     memory::fork,
     queue::at_exit,
-    shared::{command::Command, connection::Phase, dispatcher, farewell::Stage, panics::guard, tasks::set_current},
+    shared::{
+        command::Command,
+        connection::Phase,
+        dispatcher,
+        farewell::{AtExit, Stage},
+        panics::guard,
+        tasks::set_current,
+    },
 };
 
 /// How long the peers of byte streams may take nothing before the rest is given up. A peer takes what fits into its window
@@ -76,15 +83,23 @@ impl Core {
         let shared = self.io.shared.clone();
         shared.farewell.reach(Stage::Sending);
         guard(&shared.counters, "the end of the byte streams", || {
-            let (mut before, mut since) = (None, Instant::now());
-            while let Some(left) = self.left_to_send() {
-                self.close_flushed();
-                if before != Some(left) {
-                    (before, since) = (Some(left), Instant::now());
-                } else if since.elapsed() >= PATIENCE {
-                    log!(warn, streams = left.0, "the peers of byte streams did not take everything that was written");
+            let (mut before, mut since) = (Rest::default(), Instant::now());
+            loop {
+                let rest = self.review_rest();
+                if rest.connections == 0 {
                     break;
                 }
+                if (rest.connections, rest.sent) != (before.connections, before.sent) || rest.unsent < before.unsent {
+                    since = Instant::now();
+                } else if since.elapsed() >= PATIENCE {
+                    log!(
+                        warn,
+                        streams = rest.connections,
+                        "the peers of byte streams did not take everything that was written"
+                    );
+                    break;
+                }
+                before = rest;
                 if !self.turn() {
                     self.update_clock();
                     self.poll(PAUSE);
@@ -97,21 +112,30 @@ impl Core {
         shared.farewell.reach(Stage::Running);
     }
 
-    fn close_flushed(&self) {
-        for shared in self.conns.values().map(|conn| &conn.core.shared) {
-            if shared.closes_at_exit.get().is_some_and(|is_flushed| is_flushed()) {
-                shared.want_close(Phase::Closing);
-            }
-        }
-    }
-
-    /// How many byte streams are not closed yet, and how many bytes they have sent.
-    fn left_to_send(&self) -> Option<(usize, u64)> {
-        // The peer of a `ByteStream` sends feedback while it reads. After the exit, the kernel would answer that with a reset, and
-        // drop what it has not sent. So such a connection counts until the peer has closed it.
+    /// Closes the connections that ask for that, and returns what the exit still waits for.
+    fn review_rest(&self) -> Rest {
+        // The peer of a byte stream sends feedback while it reads. After the exit, the kernel would answer that with a reset, and
+        // drop what it has not sent. So a connection that is being closed counts until the peer has closed it.
         let is_left = |core: &ConnCore| core.proto.leaves_at().is_none() || core.shared.pieces.get().is_none();
-        let left = self.conns.values().filter(|conn| is_left(&conn.core));
-        let left = left.map(|conn| &conn.core.shared).filter(|shared| shared.closes_at_exit.get().is_some());
-        left.map(|shared| (1, shared.counters.bytes_sent.get())).reduce(|a, b| (a.0 + b.0, a.1 + b.1))
+        let mut rest = Rest::default();
+        for shared in self.conns.values().filter(|conn| is_left(&conn.core)).map(|conn| &conn.core.shared) {
+            match shared.at_exit.get().map(|next_step| next_step()) {
+                None | Some(AtExit::Nothing) => continue,
+                Some(AtExit::Wait { unsent }) => rest.unsent += unsent,
+                Some(AtExit::Close) => shared.want_close(Phase::Closing),
+            }
+            rest.connections += 1;
+            rest.sent += shared.counters.bytes_sent.get();
+        }
+        rest
     }
+}
+
+/// The connections that an exit waits for, and their bytes.
+#[derive(Default)]
+struct Rest {
+    connections: usize,
+    /// This stands still while a slow link drains a socket.
+    sent: u64,
+    unsent: u64,
 }

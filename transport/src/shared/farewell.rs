@@ -18,6 +18,20 @@ pub(crate) enum Stage {
     Still,
 }
 
+/// What a connection needs before the process may end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AtExit {
+    /// The peer has confirmed everything that matters.
+    Nothing,
+    /// It must go on running.
+    Wait {
+        /// The bytes that it has left to send. A lower number shows that the peer takes them.
+        unsent: u64,
+    },
+    /// It must be closed, so that the peer gets all frames.
+    Close,
+}
+
 pub(crate) struct Farewell {
     due: AtomicBool,
     has_streams: AtomicBool,
