@@ -49,10 +49,12 @@ pub fn timers(server: &Server) -> Dispatcher {
     server.timers()
 }
 
-/// Polls for [`StreamReader::next`], and lets that message come even if unread streams have all of the connection's credit.
+/// Polls for [`StreamReader::next`], and tells the peer at once if that has made room in the connection's window.
 pub fn poll_message(reader: &mut StreamReader, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
     let polled = Pin::new(&mut *reader).poll_next(cx);
-    reader.stream().after_tunnel_read(polled.is_pending());
+    if polled.is_ready() {
+        reader.stream().review_credit();
+    }
     polled
 }
 
@@ -67,7 +69,7 @@ pub fn poll_closed(writer: &StreamWriter, cx: &Context<'_>) -> Poll<Status> {
     writer.stream().poll_over(false, cx)
 }
 
-/// As [`StreamWriter::send`], but it waits for the connection's credit, and a short message is framed where it is.
+/// As [`StreamWriter::send`], but it keeps to a narrowed window, and a short message is framed where it is.
 ///
 /// # Errors
 ///

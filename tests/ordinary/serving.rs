@@ -42,7 +42,7 @@ pub const CASES: &[Case] = cases![
     a_timeout_around_a_reading_loop_fires: &[TCP],
     streams_that_are_read_one_after_the_other_all_arrive: &[TCP, SHM],
     streams_that_are_read_slowly_may_exceed_the_quota: &[TCP, SHM],
-    too_many_unread_streams_fail_alone_and_name_the_setting: &[TCP, SHM],
+    writers_wait_while_unread_streams_fill_the_quota: &[TCP, SHM],
     a_graceful_stop_loses_no_call_that_has_arrived: EVERYWHERE,
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,

@@ -13,7 +13,7 @@ use rustc_hash::FxHashMap;
 use ucrpc_transport::{__private::Mutex, Dispatcher, Sender};
 
 use super::abandoned::Abandoned;
-use super::credit::link::Link;
+use super::credit::{account::Credit, link::Link};
 use super::outbox::Outbox;
 use super::reading::Reading;
 use super::received::{AtLimit, Budget};
@@ -22,6 +22,7 @@ use crate::call::encode_error;
 use crate::file::Client;
 use crate::side::{Path, Sides};
 use crate::tunnel::config::TunnelConfig;
+use crate::wire::control::{CONNECTION, Control};
 use crate::wire::pack::{MAX_PACK, PACK};
 use crate::wire::stream::{ATTACHMENT, Stream, StreamConfig, StreamEvent, WINDOW};
 use crate::wire::{EncodeError, GRANT, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
@@ -89,6 +90,9 @@ impl StreamCore {
         let Some(settings) = settings else {
             return self.fail(Status::new(Code::ECLOSE, "the server did not accept the stream"));
         };
+        if settings.kind.is_some() {
+            self.table.start_credit();
+        }
         let mut state = self.lock();
         state.wire.connect(settings);
         state.wire.omit_source();
@@ -224,6 +228,7 @@ impl StreamCore {
             // The connection has ended: no frame of a stream is larger than it allows.
             state.outbox.clear();
         }
+        state.report_credit();
         if matches!(flushed, Ok(false)) && !std::mem::replace(&mut state.draining, true) {
             let stream = self.clone();
             self.table.draining.fetch_add(1, Ordering::AcqRel);
@@ -390,6 +395,8 @@ pub(crate) struct Streams {
     /// That of the connection's dispatcher, from the first message on.
     pub(super) budget: OnceLock<Arc<Budget>>,
     pub(super) reading: Arc<Reading>,
+    /// Set if the peer keeps to it.
+    pub(super) credit: OnceLock<Arc<Credit>>,
     /// Only on the connections of tonic's tunnel.
     pub(crate) link: Option<Arc<Link>>,
 }
@@ -436,6 +443,7 @@ impl Streams {
             unsent,
             budget,
             reading,
+            credit: OnceLock::new(),
         })
     }
 
@@ -445,6 +453,7 @@ impl Streams {
             self.abandoned.lock().insert(id);
         }
 
+        self.credit.get().inspect(|credit| credit.forget(id));
         let mut open = self.open.lock();
         let (gone, left) = (open.remove(&id), open.len());
         self.len.store(left, Ordering::Release);
@@ -492,6 +501,9 @@ impl Streams {
         call: i64,
         peer: Option<&StreamSettings>,
     ) -> Result<Arc<StreamCore>, Status> {
+        if peer.is_some_and(|peer| peer.kind.is_some()) {
+            self.start_credit();
+        }
         self.open_as(self.new_id(), config, call, peer)
     }
 
@@ -539,6 +551,10 @@ impl Streams {
     /// Hands a frame to its stream.
     pub(super) fn deliver(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
+            if let Some((control, number)) = Control::of(meta).filter(|_| meta.stream_id == CONNECTION) {
+                self.on_control(control, number);
+                return None;
+            }
             return self.reset_for(meta, &data).map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
         };
         let end = stream.on_frame(meta, data);

@@ -28,11 +28,12 @@ pub(crate) struct Produced {
 }
 
 impl StreamState {
-    /// Makes the frame of a short message, if the window has room for it. That frame must be sent next.
+    /// Makes the frame of a short message, if window and credit allow it. That frame must be sent next.
     #[inline(always)]
-    fn frame_short<'a>(&mut self, message: &'a mut MessageBuf) -> Option<&'a [u8]> {
+    fn frame_short<'a>(&mut self, table: &Streams, message: &'a mut MessageBuf) -> Option<&'a [u8]> {
         let len = message.short_len().filter(|_| self.send() == SendState::Open && self.grants.may_write())?;
-        let meta = self.wire.write_whole(len)?;
+        let meta = self.has_credit(table, len).then(|| self.wire.write_whole(len))??;
+        self.take_credit(table, len);
         self.note_written(1);
         Some(message.place_in_stream(&meta))
     }
@@ -63,6 +64,7 @@ impl StreamCore {
         state.windows.on_consumed(bytes);
         if let Some(feedback) = state.wire.poll_feedback() {
             self.review_window(state);
+            self.review_credit();
             self.tell(state, &feedback);
         }
         self.grant(state);
@@ -87,7 +89,7 @@ impl StreamCore {
     /// false, [`StreamState::poll_write`] has to take it.
     pub(crate) fn write_short(self: &Arc<Self>, message: &mut MessageBuf) -> bool {
         let state = &mut *self.lock();
-        let Some(frame) = state.frame_short(message) else { return false };
+        let Some(frame) = state.frame_short(&self.table, message) else { return false };
         self.write_frame(state, frame);
         true
     }
@@ -124,7 +126,9 @@ impl StreamCore {
             state.has_asked = true;
             expect_answer_later(&self.table.sender);
         }
-        let Some(frame) = state.frame_short(&mut message) else { return self.send_long(state, message.segments()) };
+        let Some(frame) = state.frame_short(&self.table, &mut message) else {
+            return self.send_long(state, message.segments());
+        };
         self.send_small(state, frame, self.others_follow());
         true
     }
@@ -141,7 +145,9 @@ impl StreamCore {
     #[inline]
     fn send_small(self: &Arc<Self>, state: &mut StreamState, frame: &[u8], more: bool) {
         state.outbox.send_small(frame, more);
-        if !state.outbox.is_empty() {
+        if state.outbox.is_empty() {
+            state.unreported.report();
+        } else {
             self.flush_or_drain_with(state, more);
         }
     }
@@ -177,10 +183,15 @@ impl StreamCore {
         }
         let mut state = self.lock();
         state.writer = Some(cx.waker().clone());
-        if state.end.is_some() || ready!(state.poll_flush(false, cx)).is_err() {
+        if state.end.is_some() {
             return Poll::Ready(());
         }
-        if state.wire.has_room() && state.grants.may_write() { state.outbox.poll_room(cx) } else { Poll::Pending }
+        // The longest message must fit, or each waiting stream could take one from its producer.
+        let may_write = state.wire.has_room() && state.grants.may_write() && state.ask_for_credit(self, usize::MAX / 2);
+        if ready!(state.poll_flush(false, cx)).is_err() {
+            return Poll::Ready(());
+        }
+        if may_write { state.outbox.poll_room(cx) } else { Poll::Pending }
     }
 }
 

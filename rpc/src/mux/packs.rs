@@ -30,6 +30,7 @@ impl Drop for Packer<'_> {
         // If the stream has ended meanwhile, the writer's next step finds that out.
         let state = &mut *self.stream.lock();
         let Some(meta) = state.wire.write_pack(bytes).filter(|_| state.send() == SendState::Open) else { return };
+        state.take_credit(&self.stream.table, bytes);
         state.note_written(messages);
         self.stream.write_frame(state, data.place_in_stream(&StreamFrameMeta::new(PACK, meta.stream_id, None)));
     }
@@ -46,7 +47,7 @@ impl StreamCore {
     /// Begins a pack, if the peer reads packs. The caller must have the stream's next message.
     pub(crate) fn packer(self: &Arc<Self>) -> Option<Packer<'_>> {
         let state = self.lock();
-        if state.send() != SendState::Open || !self.may_ask_ahead() {
+        if state.send() != SendState::Open || !self.may_ask_ahead() || !state.has_credit(&self.table, MAX_PACK) {
             return None;
         }
 

@@ -2,8 +2,10 @@
 //!
 //! A writer may fill its window without asking, so the windows of many streams can exceed any memory. Together they may hold as
 //! much as the dispatcher's receive quota. They are counted apart from the frames in the transport, so that unread streams
-//! cannot keep calls from being read. At the limit, connections [wait for their readers](super::backpressure). If the one with the most
-//! unread messages has no reader to wait for, it loses its fullest streams.
+//! cannot keep calls from being read. At the quota, writers that keep to their connection's [credit](super::credit) wait.
+//!
+//! The *limit* is the last defence: the quota for other writers, and more for these. There, connections
+//! [wait for their readers](super::backpressure). If the one with the most unread messages has no reader to wait for, it loses its fullest streams.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
@@ -34,6 +36,9 @@ const SPARED: Duration = Duration::from_millis(100);
 /// frames then do not repeat it.
 const FREED_PART: u64 = 256;
 
+/// The least room beyond the quota for writers that have credit. A connection needs up to 14 MiB of it, so this is enough for 18.
+const MIN_OVERDRAFT: u64 = 256 << 20;
+
 /// A stream, as its budget sees it.
 pub(super) trait Holder: Send + Sync {
     /// What its unread messages cost.
@@ -50,14 +55,17 @@ pub(super) trait Holder: Send + Sync {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AtLimit {
     StreamsFail,
-    /// The connections have [credit](super::credit), so the budget only counts.
+    /// The connections have [credit](super::credit). What they may still send must fit into as much again as the quota, or [`MIN_OVERDRAFT`].
     WritersWait,
+    /// tonic's tunnel checks the credit of each connection, so the budget only counts.
+    Tunnel,
 }
 
 /// The unread messages of all streams of one dispatcher.
 pub(crate) struct Budget {
     quota: u64,
-    /// The quota, unless one stream may have more.
+    at_limit: AtLimit,
+    /// Where streams begin to fail. It rises if one stream may have more.
     limit: AtomicU64,
     used: AtomicU64,
     /// What windows may grow by.
@@ -77,9 +85,14 @@ impl Drop for Budget {
 
 impl Budget {
     pub(crate) fn new(quota: u64, at_limit: AtLimit) -> Arc<Self> {
-        let limit = AtomicU64::new(if at_limit == AtLimit::StreamsFail { quota } else { u64::MAX });
+        let limit = AtomicU64::new(match at_limit {
+            AtLimit::StreamsFail => quota,
+            AtLimit::WritersWait => quota.saturating_add(quota.max(MIN_OVERDRAFT)),
+            AtLimit::Tunnel => u64::MAX,
+        });
         Arc::new(Self {
             quota,
+            at_limit,
             limit,
             used: AtomicU64::new(0),
             reserve: Reserve::beside(quota),
@@ -206,7 +219,11 @@ impl Received {
         data: Bytes,
     ) -> Bytes {
         let share = self.share.get_or_insert_with(|| {
-            if config.max_message > StreamConfig::default().max_message {
+            if budget.at_limit == AtLimit::WritersWait {
+                // The credit allows a few of the longest messages, and two windows.
+                let needed = budget.quota.saturating_add(config.max_unconsumed.saturating_mul(4));
+                budget.limit.fetch_max(needed, Ordering::Relaxed);
+            } else if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
             }

@@ -31,6 +31,7 @@ impl StreamCore {
         let mut state = self.lock();
         if state.received.len() == 0 {
             state.windows.on_wait();
+            self.give_pass(&mut state);
         }
         if state.received.len() == 0 && !state.serves && state.poll_end(cx).is_pending() {
             let has_asked = std::mem::take(&mut state.has_asked);
@@ -39,6 +40,10 @@ impl StreamCore {
                 return Poll::Pending;
             }
             state = self.lock();
+            if state.received.len() == 0 {
+                // The writer may have asked while the loop ran.
+                self.give_pass(&mut state);
+            }
         }
         let next = self.poll_arrived(&mut state, attachment, cx);
         drop(state);

@@ -4,6 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
+use super::credit::account::Unreported;
 use super::outbox::Outbox;
 use super::received::Received;
 use super::window_ends::Windows;
@@ -85,6 +86,7 @@ pub(crate) struct StreamState {
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) passes: Passes,
+    pub(super) unreported: Unreported,
     pub(super) windows: Windows,
     pub(super) outbox: Outbox,
     /// The producer itself has sent a message since the reader last waited.
@@ -107,6 +109,7 @@ impl StreamState {
             received: Received::default(),
             grants: Grants::default(),
             passes: Passes::default(),
+            unreported: Unreported::default(),
             windows: Windows::default(),
             outbox,
             has_asked: false,
@@ -240,11 +243,42 @@ impl StreamState {
         self.grants.note_written(messages);
     }
 
+    /// Call this after frames have left the outbox.
+    #[inline]
+    pub(super) fn report_credit(&mut self) {
+        if self.outbox.is_empty() {
+            self.unreported.report();
+        }
+    }
+
     pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        self.outbox.poll_flush(more, cx).map_err(|error| {
+        let flushed = self.outbox.poll_flush(more, cx);
+        self.report_credit();
+        flushed.map_err(|error| {
             // The rest of a broken message is useless.
             self.outbox.clear();
             ucrpc_transport::Error::from(error).into()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ucrpc_transport::{ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, park_on};
+
+    use super::*;
+    use crate::wire::stream::StreamConfig;
+
+    #[test]
+    fn dropped_requests_do_not_look_complete() {
+        let (on, address) = (Dispatcher::spawn(DispatcherConfig::default()).unwrap(), "mem://dropped-requests");
+        let _listener = on.listen(address, ListenConfig::default()).unwrap();
+        let connection = park_on(on.connect(address, ConnectionConfig::default())).unwrap();
+        let wire = Stream::client(1, StreamConfig::default());
+        let mut state = StreamState::new(wire, true, Outbox::new(connection.sender(), None));
+        state.finish_receiving(StreamEnd::Said(Bytes::new()));
+        state.on_loss(Code::ELIMIT.into());
+        state.on_end(StreamEnd::Closed);
+        std::assert_matches!(state.poll_end(&Context::from_waker(Waker::noop())), Poll::Ready(StreamEnd::Broken(_)));
     }
 }

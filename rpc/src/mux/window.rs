@@ -26,10 +26,15 @@ impl StreamCore {
         wake(state);
     }
 
-    /// Handles a frame if it is about the window's size.
+    /// Handles a frame if it is about the window's size, or about a pass.
     #[inline(never)]
     pub(super) fn on_note(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, meta: &StreamFrameMeta) {
-        let note = Control::of(meta).and_then(|(control, number)| control.note(number));
+        let note = match Control::of(meta) {
+            Some((control @ (Control::Blocked | Control::Pass), number)) => {
+                return self.on_pass_frame(state, control, number);
+            }
+            control => control.and_then(|(control, number)| control.note(number)),
+        };
         match note.filter(|_| state.wire.may_grow() && !state.is_gated()) {
             Some(Note::Limited) => self.on_limited(&mut state),
             Some(Note::Resize(scale)) => {

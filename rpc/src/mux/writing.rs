@@ -10,7 +10,7 @@ use crate::{Code, Status};
 
 impl StreamState {
     /// Sends earlier frames, and then the message, if there is one. Its last `attached` bytes are its attachment. The message stays where
-    /// it is until the window has room for it. With `more`, others follow at once, and frames may wait for them.
+    /// it is until the window and the connection's credit allow it. With `more`, others follow at once, and frames may wait for them.
     pub(crate) fn poll_write(
         &mut self,
         message: &mut Option<Segments>,
@@ -33,7 +33,8 @@ impl StreamState {
             return Poll::Ready(Err(peer_reads_no_attachments()));
         }
         let len = next.len();
-        let written = if self.grants.may_write() { self.wire.write(next) } else { Err(WriteError::Full(next)) };
+        let may_write = self.grants.may_write() && self.ask_for_credit(stream, len);
+        let written = if may_write { self.wire.write(next) } else { Err(WriteError::Full(next)) };
         let frames = match written {
             Ok(frames) => frames,
             Err(WriteError::Full(next) | WriteError::NotConnected(next)) => {
@@ -48,6 +49,7 @@ impl StreamState {
             }
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
+        self.take_credit(&stream.table, len);
         self.note_written(1);
         if attached == 0 {
             self.push_all(frames, stream)?;

@@ -170,7 +170,7 @@ impl StreamWriter {
     pub(crate) async fn send_message(&mut self, mut message: MessageBuf) -> Result<(), Status> {
         // After a pause this yields, so the paced streams of a thread produce their messages first, and then send them together.
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;
-        let _spending = self.stream().take_credit(message.len()).await;
+        self.stream().wait_for_window().await;
         if !self.stream().write_short(&mut message) {
             self.pending = Some(message.segments());
         }

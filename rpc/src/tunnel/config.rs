@@ -42,6 +42,6 @@ pub struct UnreadLimit(pub(crate) Arc<Budget>);
 impl UnreadLimit {
     /// Allows so many bytes.
     pub fn new(bytes: u64) -> Self {
-        Self(Budget::new(bytes, AtLimit::WritersWait))
+        Self(Budget::new(bytes, AtLimit::Tunnel))
     }
 }

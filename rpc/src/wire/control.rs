@@ -1,6 +1,6 @@
-//! The frames with which two ends of tonic's tunnel control their connection. `docs/internals/wire-format.md` describes them.
+//! The frames with which two ends control their connection's credit, and tonic's tunnel. `docs/internals/wire-format.md` describes them.
 //!
-//! Each has one number, and names no source. So a peer without the tunnel ignores it, and does not answer.
+//! Each has one number, and names no source. So a peer that does not know it ignores it, and does not answer.
 
 use ucrpc_transport::__private::window::Note;
 
@@ -12,7 +12,7 @@ pub(crate) const CONNECTION: i64 = 0;
 /// The values of `frame_type`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Control {
-    /// The three [`Note`]s about the connection's credit. Streams outside the tunnel use them for their windows.
+    /// The three [`Note`]s about the connection's credit. With a stream's id, they concern its window.
     Limited = 100,
     Resize = 101,
     Resized = 102,
@@ -90,4 +90,7 @@ pub(crate) struct Passes {
     pub(crate) given: u64,
     /// This side's message that needs none.
     pub(crate) held: u64,
+    /// This side's message that has waited for credit, and its turn among those of other streams.
+    pub(crate) asked: u64,
+    pub(crate) ticket: u64,
 }

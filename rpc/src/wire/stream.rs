@@ -271,9 +271,14 @@ impl Stream {
         self.phase == Phase::Open
     }
 
-    /// Returns true if the peer's settings name the stream's kind. Such a peer answers a Close.
+    /// Returns true if the peer's settings name the stream's kind. Such a peer answers a Close, and keeps to its connection's credit.
     pub(crate) fn peer_has_kind(&self) -> bool {
         self.peer.is_some_and(|peer| peer.has_kind)
+    }
+
+    /// The peer's id, while the stream is open.
+    pub(crate) fn peer_id(&self) -> Option<i64> {
+        self.peer.filter(|_| self.is_open()).map(|peer| peer.id)
     }
 
     /// Whether either side has closed or reset the stream.

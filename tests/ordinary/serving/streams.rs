@@ -11,9 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 use testkit::wait::until;
-use ucrpc::{
-    CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig,
-};
+use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig};
 
 use super::{LONG, connect, serve, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
@@ -181,29 +179,27 @@ pub async fn streams_that_are_read_one_after_the_other_all_arrive(over: &'static
     }
 }
 
-/// The windows of the streams are twice the client's receive quota.
-pub async fn too_many_unread_streams_fail_alone_and_name_the_setting(over: &'static Over) {
+/// The windows of the streams are eight times the client's receive quota.
+pub async fn writers_wait_while_unread_streams_fill_the_quota(over: &'static Over) {
+    const BLOCK: u32 = 60 << 10;
     let counts = Counts::default();
     let server = serve(over, Server::builder(), counts.clone());
-    let on = Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(64 << 20)));
+    let on = Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(16 << 20)));
     let channel = Channel::builder(server.address()).on(on.unwrap()).timeout(LONG);
-    let (client, block) = (EchoClient::new(channel.connect().await.unwrap()), Bytes::from(vec![7; 60 << 10]));
+    let (client, block) = (EchoClient::new(channel.connect().await.unwrap()), Bytes::from(vec![7; BLOCK as usize]));
     let mut streams = Vec::new();
     for _ in 0..64 {
         streams.push(client.list(list(block.clone(), 50, 0)).await.unwrap());
     }
-    counts.at_rest(&client).await;
+
+    // The quota, the connection's own window and credit, and one message that each producer has made ahead.
+    let made = counts.at_rest(&client).await * BLOCK;
+    assert!(made <= (16 << 20) + (14 << 20) + 65 * BLOCK, "{made} bytes");
     client.echo(list(vec![1; 1 << 20].into(), 0, 0)).await.expect("calls still have room");
-    let mut complete = 0;
-    for stream in streams {
-        match count(stream).await {
-            Ok(count) => complete += u32::from(count == 50),
-            Err(status) => {
-                assert!(status.code() == Code::ELIMIT && status.message().contains("client's receive_quota"))
-            }
-        }
+    // The last streams have got no credit, so each of their messages needs a pass.
+    for stream in streams.into_iter().rev() {
+        assert_eq!(count(stream).await.unwrap(), 50);
     }
-    assert!((27..=32).contains(&complete), "the quota has room for 32 windows, and {complete} have arrived");
 }
 
 /// The windows of the streams are several times the quota, and each reader is slower than its writer.

@@ -77,7 +77,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         file: "transport/proto/src/connection/window/reserve.rs",
         from: "2 * self.lent.load(Relaxed)",
         to: "0",
-        test: "cargo test --workspace --test ordinary -- tcp/growth_fails_no_stream",
+        test: "cargo test -p ucrpc-proto --lib -- connection::window::tests",
     },
     Mutation {
         name: "unbounded-backlog",
@@ -260,7 +260,7 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         to: "if matches!(self.recv, RecvState::Open) {
                  self.recv = RecvState::Lost(status);
              }",
-        test: QUOTA_AND_STOP,
+        test: "cargo test --workspace --lib -- dropped_requests_do_not_look_complete",
     },
     Mutation {
         name: "dropped-first-request",
