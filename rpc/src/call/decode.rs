@@ -96,8 +96,10 @@ pub(crate) fn decode_streamed_response<M: Message + Default>(message: Segments) 
 
 /// Counts the memory of a stream's decoded requests against the server's limit. Dropping it ends the count.
 pub(crate) trait Hold: Send + Sync {
-    /// Counts a message that is about to be decoded. The one before it must have been released.
-    fn take(&mut self, message: &Segments) -> Result<(), Status>;
+    /// Counts a message that is about to be decoded, as soon as there is room for it. The one before it must have been released, so
+    /// that a stream holds nothing while it waits. After `Pending`, pass the same message again.
+    fn poll_take(&mut self, message: &Segments, cx: &mut std::task::Context<'_>)
+    -> std::task::Poll<Result<(), Status>>;
 
     /// Ends the count, because the handler is done with that message.
     fn release(&mut self);

@@ -126,7 +126,7 @@ impl ServedStream {
             Some(Poll::Pending) | None => Ok(()),
         };
 
-        let mut decoder = Decoder(self.hold.take());
+        let mut decoder = Decoder { hold: self.hold.take(), waiting: None };
         let requests = match &mut self.carrier {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
@@ -136,14 +136,16 @@ impl ServedStream {
                     if let Some(response) = response.take() {
                         response.respond(&reader.owner, ResponseParts::default)?;
                     }
-                    reader.poll_decoded(&mut beside.attachment, cx, |message| decoder.decode(message))
+                    decoder.poll(&mut beside.attachment, cx, |attachment, cx| reader.poll_decoded(attachment, cx, Ok))
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
                 Streaming::poll_fn(move |cx| {
                     decoder.release();
                     check(cx)?;
-                    Poll::Ready(ready!(Pin::new(&mut bytes).poll_next(cx)?).map(|it| decoder.decode(it.into())))
+                    decoder.poll(&mut Segments::new(), cx, |_, cx| {
+                        Pin::new(&mut bytes).poll_next(cx).map_ok(Segments::from)
+                    })
                 })
             }),
         };
@@ -210,17 +212,40 @@ impl ServedStream {
 }
 
 /// Decodes the requests of a stream. With a [`Hold`], each one counts until the handler asks for the one after it.
-struct Decoder(Option<Box<dyn Hold>>);
+struct Decoder {
+    hold: Option<Box<dyn Hold>>,
+    /// A message for which the server has no room yet, and its attachment.
+    waiting: Option<Box<(Segments, Segments)>>,
+}
 
 impl Decoder {
     #[inline]
     fn release(&mut self) {
-        self.0.iter_mut().for_each(|hold| hold.release());
+        self.hold.iter_mut().for_each(|hold| hold.release());
     }
 
+    /// Decodes the message that `next` yields, when there is room for it. Its attachment goes into the empty `attachment`.
     #[inline(always)]
-    fn decode<In: Message + Default>(&mut self, message: Segments) -> Result<In, Status> {
-        self.0.iter_mut().try_for_each(|hold| hold.take(&message))?;
-        decode_streamed_request(message)
+    fn poll<In: Message + Default>(
+        &mut self,
+        attachment: &mut Segments,
+        cx: &mut Context<'_>,
+        next: impl FnOnce(&mut Segments, &mut Context<'_>) -> Poll<Option<Result<Segments, Status>>>,
+    ) -> Poll<Option<Result<In, Status>>> {
+        let message = if let Some(waiting) = self.waiting.take() {
+            *attachment = waiting.1;
+            waiting.0
+        } else {
+            let Some(message) = ready!(next(attachment, cx)?) else { return Poll::Ready(None) };
+            message
+        };
+
+        if let Some(hold) = &mut self.hold
+            && hold.poll_take(&message, cx)?.is_pending()
+        {
+            self.waiting = Some(Box::new((message, std::mem::take(attachment))));
+            return Poll::Pending;
+        }
+        Poll::Ready(Some(decode_streamed_request(message)))
     }
 }

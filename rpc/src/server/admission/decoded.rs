@@ -1,6 +1,8 @@
 //! Counts what a request takes when it is decoded against `max_running_bytes`, before it is decoded.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 
@@ -54,7 +56,10 @@ fn weigh_with(
 ) -> Result<Option<usize>, Status> {
     if called.declared().is_some_and(|method| method.client_streaming) {
         let server = server.clone();
-        let hold = move || Box::new(Held { server: server.clone(), layout, bytes: 0 }) as Box<dyn Hold>;
+        let opening = (message.len() + context.held_len()) as u64;
+        let hold = move || {
+            Box::new(Held { server: server.clone(), layout, opening, bytes: 0, waiting: None }) as Box<dyn Hold>
+        };
         context.extensions_mut().insert(StreamLimit(Box::new(hold)));
     }
     if how != CompressType::None {
@@ -116,32 +121,41 @@ fn never_fits(len: usize, max_bytes: u64) -> Status {
 struct Held {
     server: Arc<ServerInner>,
     layout: &'static RequestLayout,
+    /// What the call itself holds until its end.
+    opening: u64,
     bytes: usize,
+    /// Ready with the bytes of the next message, when they are reserved.
+    waiting: Option<Pin<Box<dyn Future<Output = usize> + Send + Sync>>>,
 }
 
 impl Hold for Held {
-    fn take(&mut self, message: &Segments) -> Result<(), Status> {
+    fn poll_take(&mut self, message: &Segments, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         if self.layout.at_most(message.len()) <= SMALL {
-            return Ok(());
+            return Poll::Ready(Ok(()));
         }
-        let admission = &self.server.admission;
-        let memory = memory_of_pieces(self.layout, message, admission.max_bytes);
-        let added = memory.saturating_sub(message.len() as u64);
-        let refusal = if memory > admission.max_bytes {
-            never_fits(message.len(), admission.max_bytes)
-        } else if added <= SMALL {
-            return Ok(());
-        } else {
-            let taken = admission.take_bytes(added as usize);
-            if taken as u64 == added {
-                self.bytes = taken;
-                return Ok(());
+        let waiting = match &mut self.waiting {
+            Some(waiting) => waiting,
+            None => {
+                let max_bytes = self.server.admission.max_bytes;
+                let memory = memory_of_pieces(self.layout, message, max_bytes);
+                let added = memory.saturating_sub(message.len() as u64);
+                if memory.max(added.saturating_add(self.opening)) > max_bytes {
+                    count(&self.server.counters.limited);
+                    return Poll::Ready(Err(never_fits(message.len(), max_bytes)));
+                }
+                if added <= SMALL {
+                    return Poll::Ready(Ok(()));
+                }
+                let (server, added) = (self.server.clone(), added as usize);
+                self.waiting.insert(Box::pin(async move {
+                    server.admission.wait_for_bytes(added).await;
+                    added
+                }))
             }
-            admission.give_bytes(taken);
-            admission.out_of_bytes()
         };
-        count(&self.server.counters.limited);
-        Err(refusal)
+        self.bytes = ready!(waiting.as_mut().poll(cx));
+        self.waiting = None;
+        Poll::Ready(Ok(()))
     }
 
     fn release(&mut self) {

@@ -290,7 +290,16 @@ impl Admission {
         taken.map_or_else(|_| self.permits.take_rest(wanted.bytes, self.max_bytes), |()| wanted.bytes) as usize
     }
 
-    /// Returns bytes that [`Self::take_bytes`] reserved.
+    /// Reserves exactly `bytes`, as soon as they are free.
+    pub(crate) async fn wait_for_bytes(&self, bytes: usize) {
+        let wanted = Load { calls: 0, bytes: bytes as u64 };
+        let take = || self.permits.take(None, wanted, self.limit()).ok();
+        if take().is_none() {
+            self.permits.until(take).await;
+        }
+    }
+
+    /// Returns bytes that [`Self::take_bytes`] or [`Self::wait_for_bytes`] reserved.
     pub(crate) fn give_bytes(&self, bytes: usize) {
         self.permits.give(Some(Shard::of_this_thread().index()), Load { calls: 0, bytes: bytes as u64 });
     }

@@ -97,14 +97,16 @@ async fn handlers_that_keep_their_requests_fill_the_limit_with_their_decoded_siz
         let unary = tokio::spawn(client.count(table()).into_future());
         let upload = tokio::spawn(client.count_all(Streaming::iter([Ok(table())])).into_future());
         PATIENTLY.until("both are kept", || server.stats().running_bytes > each * 3 / 2).await;
-        let status = soon(client.count_all(Streaming::iter([Ok(table())]))).await.unwrap_err();
-        assert_eq!(status.code(), Code::ELIMIT, "{status}");
+        let waiting = tokio::spawn(client.count_all(Streaming::iter([Ok(empty_rows(8192))])).into_future());
+        PATIENTLY.until("the third call runs", || server.stats().running == 3).await;
         // A concurrent server lets a call wait for its bytes.
         if !is_concurrent {
             assert_eq!(client.count(table()).await.unwrap_err().code(), Code::ELIMIT);
         }
         assert_eq!(client.count(empty_rows(100)).await.unwrap().number, 100);
+        assert!(!waiting.is_finished(), "its message does not fit");
         [unary, upload].iter().for_each(|call| call.abort());
+        assert_eq!(soon(waiting).await.unwrap().unwrap().number, 8192);
         PATIENTLY.until("the memory returns", || server.stats().running_bytes == 0).await;
     }
 }
