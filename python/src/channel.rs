@@ -41,6 +41,7 @@ pub(crate) struct Settings {
     wait_for_ready: bool,
     outage_timeout: Option<f64>,
     max_message: usize,
+    max_streams: Option<usize>,
 }
 
 fn to_servers(addresses: &[String]) -> PyResult<ChannelBuilder> {
@@ -82,6 +83,9 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     }
     if let Some(timeout) = settings.outage_timeout {
         builder = builder.outage_timeout(to_duration(timeout)?);
+    }
+    if let Some(max) = settings.max_streams {
+        builder = builder.max_streams(max);
     }
     if let Some(after) = settings.hedge {
         builder = builder.hedge(to_duration(after)?);

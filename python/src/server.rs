@@ -43,6 +43,7 @@ pub(crate) struct Settings {
     tls: Option<Py<Tls>>,
     max_message: usize,
     max_concurrency: Option<usize>,
+    max_streams: Option<usize>,
     reauthenticate: Option<f64>,
     http: bool,
     pages: bool,
@@ -101,6 +102,9 @@ impl Server {
         }
         if let Some(max) = settings.max_concurrency {
             builder = builder.max_concurrency(max);
+        }
+        if let Some(max) = settings.max_streams {
+            builder = builder.max_streams(max);
         }
         if let Some(host) = host {
             builder = builder.on(host.dispatcher()?);

@@ -79,3 +79,20 @@ def test_a_reader_that_closes_its_stream_cancels_the_call(server: ucrpc.Server) 
         stream.close()
         until(lambda: bool(codes()))
     assert codes() == ["ECANCELED"]
+
+
+def test_a_channel_carries_more_than_a_thousand_streams(server: ucrpc.Server) -> None:
+    with ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
+        streams = [channel.open("test.Kinds/endless", b"first") for _ in range(1100)]
+        assert {next(it) for it in streams} == {b"first"}
+
+
+@pytest.mark.parametrize(("at_server", "at_client", "side"), [(1, None, "server"), (None, 1, "client")])
+def test_each_side_can_limit_its_streams(at_server: int | None, at_client: int | None, side: str) -> None:
+    with (
+        ucrpc.Server("auto://127.0.0.1:0", service, max_streams=at_server) as server,
+        ucrpc.Channel(server.address, timeout=PATIENCE, max_streams=at_client) as channel,
+        channel.open("test.Kinds/endless"),
+        pytest.raises(ucrpc.ResourceExhausted, match=f"{side}'s max_streams"),
+    ):
+        channel.open("test.Kinds/endless")

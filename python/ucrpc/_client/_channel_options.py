@@ -47,6 +47,9 @@ class ChannelOptions(TypedDict, total=False):
       and at most 600. Allow twice the longest outage. By default, calls fail after 2.3 s, or about 3 s on `tcp://`, and
       streams alone wait for 30 s. `docs/outages.md` has the rules.
 
+    `max_streams`: Limits the open streams of each connection. Further ones fail with `ResourceExhausted`. The other
+      side has this limit too. Default: 10,000.
+
     `max_message`: Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass
       2 GiB. A message above its receiver's limit fails with `ResourceExhausted`. Above its sender's, a request fails
       with `InvalidArgument`, and a response with `Internal`. The numbers in such an error may include 64 KiB for
@@ -68,6 +71,7 @@ class ChannelOptions(TypedDict, total=False):
     wait_for_ready: bool
     outage_timeout: float | None
     max_message: int
+    max_streams: int | None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -85,3 +89,4 @@ class ChannelSettings:
     outage_timeout: float | None = None
     trust_network: bool = False
     require_rdma: bool | None = None
+    max_streams: int | None = None

@@ -25,6 +25,7 @@ _DIRECT_FROM = 64 << 10
 _INSTEAD_OF_NO_LIMIT = {
     "max_message": "messages always have a limit, so write a number of bytes, such as max_message=64 << 30",
     "max_concurrency": "write a number of calls, or max_concurrency=None for the default of 131,072",
+    "max_streams": "write a number of streams, or max_streams=None for the default of 10,000",
     "attempts": "write a number, such as attempts=4, or wait for the server with wait_for_ready=True",
 }
 

@@ -51,6 +51,9 @@ class ServerOptions(TypedDict, total=False):
     `max_concurrency`: Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`.
       Default: 131,072.
 
+    `max_streams`: Limits the open streams of each connection. Further ones fail with `ResourceExhausted`. The other
+      side has this limit too. Default: 10,000.
+
     `authenticator`: Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler
       would. It runs when a connection begins, and for each call of gRPC. After 10 s without a name, the client is
       refused.
@@ -79,6 +82,7 @@ class ServerOptions(TypedDict, total=False):
     tls: Tls | None
     max_message: int
     max_concurrency: int | None
+    max_streams: int | None
     authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
     reauthenticate: float | None
     interceptors: Sequence[Interceptor]
@@ -96,6 +100,7 @@ class ServerSettings:
     tls: Tls | None = None
     max_message: int = MAX_MESSAGE
     max_concurrency: int | None = None
+    max_streams: int | None = None
     authenticator: object = None
     reauthenticate: float | None = 60.0
     interceptors: object = ()

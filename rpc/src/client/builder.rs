@@ -147,7 +147,7 @@ impl ChannelBuilder {
             has_backoff: false,
             settings: Settings {
                 max_message: MAX_MESSAGE_SIZE,
-                max_streams: 1024,
+                max_streams: crate::mux::MAX_STREAMS,
                 timeout: Some(Duration::from_secs(5)),
                 backoff: Backoff { first: Duration::from_millis(20), max: Duration::from_secs(3), jitter: 0.5 },
                 ..Settings::default()
@@ -318,7 +318,7 @@ impl ChannelBuilder {
         self
     }
 
-    /// Limits the open streams of each connection. Default: 1024.
+    /// Limits the open streams of each connection. Default: 10,000.
     pub fn max_streams(mut self, max: usize) -> Self {
         self.settings.max_streams = max;
         self

@@ -88,7 +88,7 @@ impl Channel {
 /// Sends all calls through the tunnel on a channel of ucrpc, such as a cluster. It never falls back to gRPC.
 ///
 /// That channel's settings apply. Give it `timeout(None)`, or else responses must begin within 5 s, and raise `max_streams` if a
-/// connection may have more than 1,024 streams. Handlers see the authority `localhost`. Streams have ucrpc's flow control, so they fail
+/// connection may have more than 10,000 streams. Handlers see the authority `localhost`. Streams have ucrpc's flow control, so they fail
 /// if too many messages lie unread.
 ///
 /// Such a channel sends all requests at once, because data that came later would escape its timeout and retries, and could exceed the

@@ -107,7 +107,9 @@ impl ServerBuilder {
         self
     }
 
-    /// Limits the open streams of each connection. Default: 1024.
+    /// Limits the open streams of each connection. Default: 10,000.
+    ///
+    /// The stream of a running call also counts as 8 KiB against [`Self::max_running_bytes`].
     pub fn max_streams(mut self, max: usize) -> Self {
         self.inner.max_streams = max;
         self
