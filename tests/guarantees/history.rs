@@ -60,21 +60,11 @@ pub(crate) struct Log {
     pub(crate) during: Range<Duration>,
     pub(crate) sent: usize,
     pub(crate) is_closed: bool,
+    /// What the writer has learned from `finish`.
+    pub(crate) finish: Option<Result<(), Status>>,
     pub(crate) received: usize,
     /// How the server's reader has seen it end.
     pub(crate) end: Option<Result<(), Status>>,
-}
-
-impl Log {
-    /// Returns true if the reader has been told that the server had no room for its unread messages.
-    fn has_overflowed(&self, settings: &Settings) -> bool {
-        matches!(&self.end, Some(Err(status)) if is_over_quota(status, settings))
-    }
-}
-
-/// Returns true if a small `receive_quota` explains the error.
-pub(crate) fn is_over_quota(status: &Status, settings: &Settings) -> bool {
-    settings.has_small_quota && status.code() == Code::ELIMIT && status.message().contains("receive_quota")
 }
 
 #[derive(Default)]
@@ -121,9 +111,13 @@ impl History {
             let is_whole = log.received == log.sent && matches!(log.end, Some(Ok(())));
             assert!(is_whole || !matches!(log.end, Some(Ok(()))), "guarantee 1: a stream has ended early: {log:?}");
             let until_end = log.during.start..FOR_EVER;
-            let is_excused =
-                self.may_break(&until_end) || self.has(Harm::Stop, &until_end) || log.has_overflowed(settings);
+            let is_excused = self.may_break(&until_end) || self.has(Harm::Stop, &until_end);
             assert!(is_whole || !log.is_closed || is_excused, "guarantee 4: a closed stream is short: {log:?}");
+            match log.finish {
+                Some(Ok(())) => assert!(is_whole, "guarantee 1: a short stream was confirmed: {log:?}"),
+                Some(Err(_)) => assert!(is_excused, "guarantee 4: nothing has caused an error: {log:?}"),
+                None => {}
+            }
         }
         self.check_order(settings);
     }
@@ -145,7 +139,6 @@ impl History {
             Code::ERPCTIMEDOUT | Code::ELIMIT if call.is_hasty => true,
             // A break fails its calls at once.
             Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
-            _ if is_over_quota(status, settings) => true,
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
             // The handler of an upload may outlast the grace period.
             Code::ELOGOFF if is_stopped && call.is_stream && call.during.end >= call.during.start + GRACE => true,
@@ -177,9 +170,6 @@ impl History {
             let since = self.logs[log].during.start..call.during.end;
             let is_excused =
                 self.may_be_passed(&since, settings) || self.may_break(&since) || self.has(Harm::Stop, &since);
-            // An overflow excuses only the messages that it has dropped.
-            let stream = &self.logs[log];
-            let count = if stream.has_overflowed(settings) { count.min(stream.received) } else { count };
             assert!(ready[log] >= count || is_excused, "guarantee 3: call {number} has passed messages, {call:?}");
         }
     }

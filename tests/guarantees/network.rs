@@ -20,6 +20,8 @@ pub(crate) struct Network {
     pub(crate) server: u16,
     pairs: Vec<Pair>,
     refuses: bool,
+    /// How long each byte to the server takes.
+    pub(crate) byte_time: Duration,
 }
 
 /// A connection.
@@ -38,6 +40,8 @@ struct Pair {
 struct Way {
     held_until: Duration,
     delay: Duration,
+    /// When a slow link has carried the last packet.
+    busy_until: Duration,
     /// Each with the time when it is due. An empty one is the end of the stream.
     packets: VecDeque<(Duration, Vec<u8>)>,
     has_delivered: bool,
@@ -48,7 +52,7 @@ impl Default for Network {
     fn default() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        Self { listener, server: 0, pairs: Vec::new(), refuses: false }
+        Self { listener, server: 0, pairs: Vec::new(), refuses: false, byte_time: Duration::ZERO }
     }
 }
 
@@ -130,7 +134,8 @@ impl Network {
         let mut idle_for = Duration::MAX;
         for Pair { is_side, has_call, ways, sockets, .. } in self.pairs.iter_mut().filter(|pair| !pair.is_stalled) {
             for (at, way) in ways.iter_mut().enumerate() {
-                idle_for = idle_for.min(way.step(&sockets[at], &sockets[1 - at]));
+                let byte_time = if at == 0 { self.byte_time } else { Duration::ZERO };
+                idle_for = idle_for.min(way.step(&sockets[at], &sockets[1 - at], byte_time));
             }
             if let Some((_, first)) = ways[0].packets.front() {
                 is_side.get_or_insert(first.starts_with(SIDE));
@@ -152,7 +157,7 @@ impl Pair {
 }
 
 impl Way {
-    fn step(&mut self, mut from: &TcpStream, mut to: &TcpStream) -> Duration {
+    fn step(&mut self, mut from: &TcpStream, mut to: &TcpStream, byte_time: Duration) -> Duration {
         let now = clock::now();
         if !self.has_ended && self.packets.len() < PACKETS {
             let mut bytes = [0; 64 << 10];
@@ -161,7 +166,8 @@ impl Way {
                 result => {
                     let len = result.unwrap_or(0);
                     self.has_ended = len == 0;
-                    self.packets.push_back((now + self.delay, bytes[..len].to_vec()));
+                    self.busy_until = self.busy_until.max(now) + byte_time * len as u32;
+                    self.packets.push_back((self.busy_until + self.delay, bytes[..len].to_vec()));
                     return Duration::ZERO;
                 }
             }

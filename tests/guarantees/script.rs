@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, FutureExt, select};
 use testkit::echo::{EchoClient, EchoRequest};
 use tokio::sync::oneshot;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
@@ -13,7 +13,7 @@ use ucrpc::transport::spawn_local;
 use ucrpc::{MemoryRegion, Status};
 
 use crate::clock;
-use crate::history::{Call, FOR_EVER, Harm, Log, SLACK, is_over_quota};
+use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
 use crate::order::{Carrier, Order, content, sleep};
 use crate::service::{NUMBER, ORDER};
 use crate::settings::{Act, one_in, time};
@@ -26,7 +26,7 @@ pub(crate) const REGION: usize = 16 << 20;
 /// How long a channel may need to notice a fault, and to get over its backoff.
 const RECOVERY: Duration = Duration::from_secs(3);
 
-/// A server drops unread messages at its quota only if no handler has read any for 2 s.
+/// Longer than the 2 s for which a server at its limit waits for its readers, before it drops unread messages.
 const STALL: Duration = Duration::from_secs(3);
 
 /// The writer of the open byte stream.
@@ -188,23 +188,21 @@ impl Script {
         Some(Writer { stream: opened.ok()?.1, number, calls: call + 1 })
     }
 
-    async fn write(&self, writer: Option<Writer>) -> Option<Writer> {
+    async fn write(&self, writer: Option<Writer>, lengths: Vec<usize>) -> Option<Writer> {
         let mut writer = match writer {
             Some(writer) => writer,
             None => self.open().await?,
         };
-        for _ in 0..fastrand::u8(1..5) {
+        for len in lengths {
             let sent = self.world.witness.history().logs[writer.number].sent;
-            let message = content(sent, if fastrand::bool() { 10 } else { length() });
+            let message = content(sent, len);
             let result = within(AMPLE, writer.stream.send(message)).await;
 
             let mut history = self.world.witness.history();
             let since = history.logs[writer.number].during.start..clock::now();
             let has = |harm| history.has(harm, &since);
             if !matches!(result, Some(Ok(()))) {
-                let has_overflowed =
-                    matches!(&result, Some(Err(status)) if is_over_quota(status, &self.world.settings));
-                let has_cause = has(Harm::Break) || has(Harm::Silence) || has(Harm::Stop) || has_overflowed;
+                let has_cause = has(Harm::Break) || has(Harm::Silence) || has(Harm::Stop);
                 assert!(has_cause, "guarantee 4: nothing has caused the end of a stream: {result:?}");
                 return None;
             }
@@ -221,8 +219,31 @@ impl Script {
 
     fn close(&self, writer: Option<Writer>) {
         let Some(Writer { stream, number, .. }) = writer else { return };
-        stream.close();
         self.world.witness.history().logs[number].is_closed = true;
+        if fastrand::bool() {
+            return stream.close();
+        }
+
+        let mut finish = Box::pin(stream.finish());
+        // Its first poll closes the stream.
+        let early = (&mut finish).now_or_never();
+        let witness = self.world.witness.clone();
+        let confirm = async move {
+            let result = if let Some(result) = early { result } else { finish.await };
+            witness.history().logs[number].finish = Some(result);
+        };
+        spawn_local(confirm).unwrap();
+    }
+
+    /// A slow link excuses no error. The new token makes the channel leave its connection.
+    async fn close_slowly(self: &Rc<Self>, writer: Option<Writer>) {
+        self.settle().await;
+        self.world.network.borrow_mut().byte_time = Duration::from_micros(5);
+        self.close(self.write(writer, vec![300_000; 6]).await);
+        self.renew_token();
+        self.call(0, 0, Duration::ZERO);
+        sleep(AMPLE / 2).await;
+        self.world.network.borrow_mut().byte_time = Duration::ZERO;
     }
 
     /// Waits until only the script's own task is left.
@@ -286,9 +307,17 @@ impl Script {
                 Act::Burst => (0..10).for_each(|_| self.call(9000, 9000, Duration::ZERO)),
                 Act::Slow => self.call(10, 10, time(20)),
                 Act::Download => self.download(),
-                Act::Upload => (0..fastrand::u8(1..6)).for_each(|_| self.upload()),
-                Act::Write => writer = self.write(writer).await,
+                Act::Upload => {
+                    // So many use up the connection's credit too.
+                    let most = if self.world.settings.has_small_quota && one_in(8) { 30 } else { 6 };
+                    (0..fastrand::u8(1..most)).for_each(|_| self.upload());
+                }
+                Act::Write => {
+                    let lengths = (0..fastrand::u8(1..5)).map(|_| if fastrand::bool() { 10 } else { length() });
+                    writer = self.write(writer, lengths.collect()).await;
+                }
                 Act::Close => self.close(writer.take()),
+                Act::SlowClose => self.close_slowly(writer.take()).await,
                 Act::Cancel => {
                     let mut cancels = self.cancels.borrow_mut();
                     cancels.retain(|cancel| !cancel.is_closed());

@@ -19,6 +19,8 @@ pub(crate) enum Act {
     /// Messages on the byte stream, which is opened if necessary.
     Write,
     Close,
+    /// The byte stream is closed behind more messages than a slow link carries in a connection's `linger`.
+    SlowClose,
     Cancel,
     Token,
     /// The server's interceptor refuses one of the next calls, as a server might while it hands a shard over.
@@ -93,6 +95,7 @@ impl Settings {
             [Refuse, CutMain, CutSide, HoldMain, HoldSide, Stall, Pause, Idle].into_iter().filter(|_| one_in(5)),
         );
         acts.extend(one_in(3).then_some(Intercept));
+        acts.extend(one_in(8).then_some(SlowClose));
         // Only a concurrent server has side connections for calls.
         acts.extend([CutSide, HoldSide, ForgetSide].into_iter().filter(|_| is_concurrent && one_in(3)));
         // These would bring a concurrent server's workers into play, which run in real time.
