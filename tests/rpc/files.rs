@@ -209,6 +209,7 @@ fn a_reader_that_would_lose_an_attachment_fails(bed: &Bed) {
     // A stream of bytes announces no attachments, as brpc and older releases do not.
     let method = ucrpc::raw::call::MethodName::from_static("ucrpc.example.Echo", "List");
     let call = Call::<_, _, EchoResponse>::new(scene.client.caller().clone(), method, range(0, None));
+    let call = call.stream_kind(ucrpc::raw::wire::StreamKind::Responses);
     let (_, mut bytes) = block_on(call.open_stream(StreamConfig::default())).unwrap();
     assert_fails(block_on(bytes.next()).unwrap(), GrpcCode::FailedPrecondition, "the peer cannot read");
     scene.holds_nothing();

@@ -88,7 +88,7 @@ fn a_handler_runs_only_for_its_own_kind_of_stream(bed: &Bed) {
     for (method, ..) in METHODS {
         for believed in ["One", "Bytes", "Up", "Down", "Both"] {
             let result = channel.block_on(call_as(&channel, method, believed));
-            let agrees = method == believed || (believed == "Bytes" && ["One", "Down"].contains(&method));
+            let agrees = method == believed || (method, believed) == ("One", "Bytes");
             assert_eq!(runs.swap(0, SeqCst), usize::from(agrees), "{method} as {believed}: {result:?}");
             assert_eq!(result.as_ref().err().map(Status::code), (!agrees).then_some(Code::EREQUEST));
             if (method, believed) == ("Down", "Both") {

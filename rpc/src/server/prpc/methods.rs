@@ -32,8 +32,7 @@ impl Found {
         let called = self.method.called;
         let Some(declared) = called.declared() else { return Ok(()) };
         let actual = StreamKind::of_method(declared.client_streaming, declared.server_streaming);
-        // The responses of a method can be read as bytes, as brpc reads them.
-        if actual == expected || (actual, expected) == (StreamKind::Responses, StreamKind::Bytes) {
+        if actual == expected {
             return Ok(());
         }
         let text = format!(
