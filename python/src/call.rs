@@ -4,7 +4,7 @@ use std::{mem, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
-    Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status,
+    Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status, Streaming,
     raw::{
         __private::in_trace_of,
         call::{Inherited, MethodName, RawMessage, RawResponse},
@@ -30,6 +30,7 @@ use crate::{
 #[derive(FromPyObject)]
 pub(crate) struct Options<'py> {
     timeout: Option<f64>,
+    pub(crate) idle_timeout: Option<f64>,
     metadata: Entries,
     key: Option<PyBackedBytes>,
     repeatable: Option<bool>,
@@ -96,6 +97,13 @@ pub(crate) struct Prepared<Req, Resp> {
     server: Option<Arc<str>>,
     /// The call uses the caller's arrays or files.
     has_arrays: bool,
+}
+
+impl<Req, T> Prepared<Req, Streaming<T>> {
+    pub(crate) fn idle_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.call = self.call.idle_timeout(timeout);
+        self
+    }
 }
 
 impl<Req, Resp> Prepared<Req, Resp> {

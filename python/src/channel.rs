@@ -1,6 +1,6 @@
 //! A channel, and the four kinds of calls.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
 use ucrpc::transport::__private::Locator;
@@ -30,6 +30,7 @@ use crate::{
 pub(crate) struct Settings {
     addresses: Vec<String>,
     timeout: Option<f64>,
+    idle_timeout: Option<f64>,
     tls: Option<Py<Tls>>,
     credentials: Option<PyBackedBytes>,
     trust_network: bool,
@@ -100,6 +101,8 @@ pub(crate) struct Channel {
     scope: CancelScope,
     /// The server of calls whose statistics name none, which are those outside a cluster.
     address: Option<Arc<str>>,
+    /// For streams that have none of their own.
+    idle_timeout: Option<Duration>,
 }
 
 impl Channel {
@@ -120,13 +123,14 @@ impl Channel {
 impl Channel {
     #[new]
     fn new(py: Python<'_>, settings: Settings, scope: &CancelScope) -> PyResult<Self> {
+        let idle_timeout = settings.idle_timeout.map(to_duration).transpose()?;
         let mut builder = configure(&settings)?;
         if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
             builder = builder.on(large);
         }
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
         let address = settings.addresses.first().map(|address| address.as_str().into());
-        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address })
+        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address, idle_timeout })
     }
 
     /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which
@@ -211,6 +215,9 @@ impl Channel {
         is_both: bool,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
+        // A chunked transfer sets `is_both`. Its caller waits for one result, however long the handler works.
+        let own = options.as_ref().and_then(|options| options.idle_timeout).map(to_duration).transpose()?;
+        let idle_timeout = own.or(self.idle_timeout).filter(|_| !is_both);
         let watch = self.scope.watch();
         let split =
             |messages: Many| (messages.response().cloned().unwrap_or_default(), Receiver::watched(messages, watch));
@@ -218,11 +225,13 @@ impl Channel {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
                 let call = self.prepare::<_, Many>(name, message, options, parent)?;
-                call.streaming_both(is_both).into_op(self.scope.watch(), split)
+                call.streaming_both(is_both).idle_timeout(idle_timeout).into_op(self.scope.watch(), split)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
-                self.prepare::<_, Many>(name, messages, options, parent)?.into_op(self.scope.watch(), split)
+                self.prepare::<_, Many>(name, messages, options, parent)?
+                    .idle_timeout(idle_timeout)
+                    .into_op(self.scope.watch(), split)
             }
         })
     }

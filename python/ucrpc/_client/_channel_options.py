@@ -16,6 +16,9 @@ class ChannelOptions(TypedDict, total=False):
     `timeout`: Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5. `None`
       is no limit.
 
+    `idle_timeout`: Seconds for which the reader of a stream waits for one item, unless its call has this option. By
+      default there is no limit.
+
     `tls`: Connects with TLS, and never without.
 
     `credentials`: What a server with an authenticator gets on each new connection. Beyond loopback, they need `tls` or
@@ -58,6 +61,7 @@ class ChannelOptions(TypedDict, total=False):
     """
 
     timeout: float | None
+    idle_timeout: float | None
     tls: Tls | None
     credentials: bytes | Callable[[], bytes] | None
     metadata: _metadata.Metadata | None
@@ -78,6 +82,7 @@ class ChannelOptions(TypedDict, total=False):
 class ChannelSettings:
     addresses: list[str]
     timeout: float | None = 5.0
+    idle_timeout: float | None = None
     tls: Tls | None = None
     credentials: bytes | None = dataclasses.field(default=None, repr=False)
     balance: str | None = None

@@ -36,6 +36,10 @@ class StreamOptions(TypedDict, total=False):
     `timeout`: Seconds until the call fails, including connecting, retries and the whole stream. `None` leaves it to the
       channel, and `math.inf` lifts the channel's limit.
 
+    `idle_timeout`: Seconds for which the reader of a stream waits for one item. The stream then fails with
+      `DeadlineExceeded`, which counts as a failure of its server. `None` leaves it to the channel, and `math.inf` lifts
+      the channel's limit. It does not apply to calls that return one message.
+
     `metadata`: What the handler gets as `Context.metadata`: a mapping, or a list of pairs with distinct keys. Values
       are strings, or `bytes` if the key ends in "-bin".
 
@@ -59,6 +63,7 @@ class StreamOptions(TypedDict, total=False):
     """
 
     timeout: float | None
+    idle_timeout: float | None
     metadata: _metadata.Metadata | None
     send: Mapping[str, ArrayLike] | None
     attachment: ArrayLike | File | None
@@ -152,6 +157,7 @@ class Prepared:
         "_expected",
         "claim",
         "has_buffer",
+        "idle_timeout",
         "into",
         "is_lent",
         "key",
@@ -168,6 +174,7 @@ class Prepared:
     def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
         check_names(options, known)
         self.timeout = options.get("timeout")
+        self.idle_timeout = options.get("idle_timeout")
         self.repeatable = options.get("repeatable")
         key = options.get("key")
         self.key = key.encode() if isinstance(key, str) else key
