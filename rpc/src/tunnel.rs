@@ -64,6 +64,11 @@ pub fn stop_reading(reader: &StreamReader) {
     reader.stream().stop_reading();
 }
 
+/// For tests of the reader's limit: lets the next message leave without credit, as that of a faulty writer would.
+pub fn forge_pass(writer: &StreamWriter) {
+    writer.stream().forge_pass();
+}
+
 /// Ready with the reason when the stream has ended, even if messages are unread. It shares one waker with the writer's sends.
 pub fn poll_closed(writer: &StreamWriter, cx: &Context<'_>) -> Poll<Status> {
     writer.stream().poll_over(false, cx)

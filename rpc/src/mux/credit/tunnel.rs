@@ -80,6 +80,12 @@ impl StreamCore {
         self.lose_unread(state, Status::new(Code::ELIMIT, "the peer has sent more messages than its credit allows"));
     }
 
+    /// See [`crate::tunnel::forge_pass`].
+    pub(crate) fn forge_pass(&self) {
+        let mut state = self.lock();
+        state.passes.held = state.grants.written() + 1;
+    }
+
     /// See [`crate::tunnel::stop_reading`].
     pub(crate) fn stop_reading(&self) {
         self.lock().received.discard();

@@ -251,11 +251,12 @@ pub async fn a_writer_without_credit_loses_its_stream() {
     let message = MessageBuf::copy_from_slice(b"\x01\x04\0\0\0POST\x09\0\0\0http://a/\xff", 0);
     let (_, stream) = offer(&channel, RawCall { method, message, options: Default::default() }).await.unwrap();
 
-    let mut stream = stream.unwrap();
+    let (mut reader, mut writer) = stream.unwrap().split();
     for _ in 0..28 {
-        _ = stream.send(Bytes::from(vec![2; MIB])).await;
+        ucrpc_rpc::__private::tunnel::forge_pass(&writer);
+        _ = writer.send(Bytes::from(vec![2; MIB])).await;
     }
-    let status = stream.next().await.unwrap().unwrap_err();
+    let status = reader.next().await.unwrap().unwrap_err();
     assert!(status.message().contains("credit"), "{status}");
 }
 
