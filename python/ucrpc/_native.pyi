@@ -44,6 +44,7 @@ __all__ = [
     "describe",
     "describe_tensor",
     "encode",
+    "fall_back_to_ucx",
     "find_marks",
     "freeze",
     "has_long_integer",
