@@ -27,14 +27,14 @@ liar = ucrpc.Service("test.Liar")
 @liar.raw
 def answer(description: bytes, cx: ucrpc.Context) -> bytes:
     """Answers with 8 bytes and any description, or none."""
-    cx._request.reply(b"", ([(b"ucrpc-arrays", description)] if description else [], [bytes(range(8))], None))
+    cx._request.reply(b"", ([(b"ucrpc-arrays", description)] if description else [], [bytes(range(8))]))
     return b""
 
 
 @liar.raw
 def plain(message: bytes, cx: ucrpc.Context) -> bytes:
     """Answers with the message as an attachment without a description."""
-    cx._request.reply(b"", ([], [message], None))
+    cx._request.reply(b"", ([], [message]))
     return b""
 
 
