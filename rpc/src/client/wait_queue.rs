@@ -207,7 +207,9 @@ mod tests {
 
     impl Bed {
         fn new(is_pooled: bool) -> Self {
-            Self { queue: WaitQueue::new(is_pooled), log: Log::default() }
+            // The tests choose their numbers, and the queue sends only calls whose number it has given out.
+            let queue = WaitQueue { numbers: 100.into(), ..WaitQueue::new(is_pooled) };
+            Self { queue, log: Log::default() }
         }
 
         fn join(&self, number: u64) {

@@ -268,8 +268,8 @@ mod tests {
 
     #[test]
     fn padding_is_skipped_as_any_unknown_field_is() {
-        /// The field 2045, which leaves all others to the decoders' loops.
-        const UNKNOWN: [u8; 3] = [0xea, 0x7f, 0];
+        /// The field 2033, which leaves all others to the decoders' loops.
+        const UNKNOWN: [u8; 3] = [0x8a, 0x7f, 0];
 
         let mut random = fastrand::Rng::with_seed(93);
         let mut padded = 0;
