@@ -38,7 +38,8 @@ class File:
     be opened raises an `OSError`. A handler's caller then gets `NotFound` if the file is missing, and never the path.
     """
 
-    __slots__ = ("_allows_changes", "_descriptor", "_file", "_length", "_offset", "_syncs")
+    _allows_changes = False
+    _syncs: bool | None = None
 
     def __init__(
         self,
@@ -54,17 +55,17 @@ class File:
         self._length = _checked("length", length)
         self._allows_changes = bool(allow_changes)
         self._syncs = None if sync is None else bool(sync)
-        self._descriptor = None if isinstance(file, str | os.PathLike) else _native.Descriptor(_descriptor_of(file))
+        self._duplicate = None if isinstance(file, str | os.PathLike) else _native.Descriptor(_descriptor_of(file))
 
     def __repr__(self) -> str:
         return f"File({self._file!r}, offset={self._offset}, length={self._length})"
 
     def _named(self) -> _native.Descriptor | str:
-        if self._descriptor is None:
+        if self._duplicate is None:
             return os.fsdecode(self._file)
         if not getattr(self._file, "closed", True):
             self._file.flush()
-        return self._descriptor
+        return self._duplicate
 
     def _for_reading(self) -> _native.OpenFile:
         return _native.OpenFile(self._named(), self._offset or 0, self._length, self._allows_changes)
