@@ -59,7 +59,8 @@ class ServerOptions(TypedDict, total=False):
       refused.
 
     `reauthenticate`: The seconds after which the authenticator checks each connection again. A refusal stops its new
-      calls, and its running ones 20 s later. Default: 60. `None` suits tokens that work only once.
+      calls, and its running ones 20 s later, unless their channel has a new token of the same identity. Default: 60.
+      `None` suits tokens that work only once.
 
     `interceptors`: Each gets the method's name and the context, and returns a context manager that encloses the
       handler. The first is outermost. They may refuse the call or replace its exception, but cannot suppress that. A
