@@ -240,7 +240,8 @@ impl Script {
         self.settle().await;
         self.world.network.borrow_mut().byte_time = Duration::from_micros(5);
         self.close(self.write(writer, vec![300_000; 6]).await);
-        self.renew_token();
+        // The token cannot pass the messages that are on the link already.
+        self.renew_token(AMPLE / 2);
         self.call(0, 0, Duration::ZERO);
         sleep(AMPLE / 2).await;
         self.world.network.borrow_mut().byte_time = Duration::ZERO;
@@ -323,7 +324,7 @@ impl Script {
                     cancels.retain(|cancel| !cancel.is_closed());
                     fastrand::choice(0..cancels.len()).into_iter().for_each(|at| drop(cancels.swap_remove(at)));
                 }
-                Act::Token => self.renew_token(),
+                Act::Token => self.renew_token(Duration::ZERO),
                 Act::Intercept => self.world.witness.refuse_after(fastrand::usize(..5)),
                 Act::Sleep => sleep(time(21)).await,
                 Act::Idle => {
@@ -352,8 +353,8 @@ impl Script {
         sleep(lasts + RECOVERY).await;
     }
 
-    fn renew_token(&self) {
-        self.client.caller().set_credentials(self.world.witness.next_token());
+    fn renew_token(&self, delay: Duration) {
+        self.client.caller().set_credentials(self.world.witness.next_token(delay));
         self.world.witness.history().note(Harm::Token, Duration::ZERO);
     }
 
@@ -366,7 +367,7 @@ impl Script {
         let may_lack_heartbeats =
             settings.has_handshake && self.world.witness.history().has(Harm::Break, &(Duration::ZERO..FOR_EVER));
         if is_stalled && settings.outage_timeout.is_none() && !may_lack_heartbeats {
-            self.renew_token();
+            self.renew_token(Duration::ZERO);
         } else if is_stalled {
             self.world.network.borrow_mut().cut_stalled();
         }

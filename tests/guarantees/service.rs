@@ -60,10 +60,10 @@ impl Witness {
         self.history.lock().unwrap()
     }
 
-    /// Returns the next token, and lets the former one expire soon.
-    pub(crate) fn next_token(&self) -> String {
+    /// Returns the next token, and lets the former one expire soon after a `delay` in which the next one reaches the server.
+    pub(crate) fn next_token(&self, delay: Duration) -> String {
         let mut expiries = self.expiries.lock().unwrap();
-        expiries.push(clock::now() + TOKEN_OVERLAP);
+        expiries.push(clock::now() + delay + TOKEN_OVERLAP);
         expiries.len().to_string()
     }
 
