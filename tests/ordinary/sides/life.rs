@@ -170,6 +170,7 @@ pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Ove
     }
     let call =
         ucrpc::raw::client::Call::<_, _, EchoRequest>::new(client.caller().clone(), JOIN, EchoRequest::default());
+    let call = call.stream_kind(ucrpc::raw::wire::StreamKind::Requests);
     let (_, mut stream) =
         call.timeout(LONG).metadata("in-task", "yes").open_stream(StreamConfig::default()).await.unwrap();
     proxy.hold(true);

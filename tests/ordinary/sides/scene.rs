@@ -104,8 +104,8 @@ async fn read_all(mut all: Streaming<EchoRequest>, state: Arc<State>) -> Result<
             return Err(Status::invalid_argument(format!("message {count} is wrong")));
         }
         count += 1;
+        state.joined.store(count, SeqCst);
     }
-    state.joined.store(count, SeqCst);
     Ok(EchoResponse { payload: count.to_string().into() })
 }
 
