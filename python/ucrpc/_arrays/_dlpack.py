@@ -65,6 +65,8 @@ def to_array(tensor: Any) -> Array:
         "version": 3,
         "data": (address, not is_writable),
         "typestr": f"|V{dtype.itemsize}",
+        # This is the default, but NumPy 2.1.0 crashes if raw bytes come without it.
+        "descr": [("", f"|V{dtype.itemsize}")],
         "shape": tuple(shape),
         "strides": None if strides is None else tuple(stride * dtype.itemsize for stride in strides),
     }
