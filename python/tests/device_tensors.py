@@ -132,9 +132,9 @@ def connected(address):
 
 
 @contextlib.contextmanager
-def serving(transport, kind):
+def serving(transport, kind, **more):
     engine = AsyncEngine() if kind == "async" else Engine()
-    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}}, exact_into=True)
+    service = ucrpc.Service.of(engine, NAME, into={"load": lambda: {"state": engine.state}}, exact_into=True, **more)
     options = {} if kind == "plain" else {"workers": 3, "interceptors": [engine._watch]}
     with ucrpc.Server(listen_address(transport), service, **options) as server:
         engine.address = server.address
@@ -552,7 +552,8 @@ def test_a_long_kernel_stops_no_loop_and_outlasts_no_call(kind, size):
         assert all([it.cancel() for it in calls])
         await eventually(lambda: engine.failures == [False, False])
 
-    with serving("tcp", kind) as (engine, _, _), long_kernel():
+    # A load that runs alone would hold back the other calls on purpose.
+    with serving("tcp", kind, partial_into=True) as (engine, _, _), long_kernel():
         asyncio.run(main())
     assert holds(own, 0) and holds(engine.state["w"], 5)
 
@@ -661,7 +662,7 @@ def test_stalled_clients_hold_few_buffers_and_delay_nobody(monkeypatch):
     monkeypatch.setattr(pool, "take", take_and_note)
     service = ucrpc.Service("test.Pages", typed=True)
 
-    @service.method(into=lambda: {"x": torch.empty(N, device=FIRST)})
+    @service.method(into=lambda: {"x": torch.empty(N, device=FIRST)}, partial_into=True)
     async def echo(x: torch.Tensor) -> torch.Tensor:
         return x
 
