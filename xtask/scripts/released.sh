@@ -66,6 +66,8 @@ build)
     write_manifests
     # The release's test looks for the examples next to itself, where cargo no longer puts them.
     sed -i "s|let built: PathBuf = .*|let built = PathBuf::from(\"$CARGO_TARGET_DIR/debug/examples\");|" "$programs/tests/examples.rs"
+    # Only a fixture of the release's other tests uses these private modules.
+    sed -i '/^from ucrpc import _binding, /d' "$programs/python/tests/conftest.py"
     upgrade
     cd "$programs"
     cargo test --quiet --workspace --no-run
