@@ -164,6 +164,9 @@ impl History {
         let is_dropped = matches!(settings.limit, Some(Limit::Bytes(_))) && status.code() == Code::ELIMIT && runs > 0;
         let is_late = call.way.timeout.is_some() && [Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code());
         let is_refused = self.has_stopped && runs == 0 && is_refusal(status, self.had_no_client);
+        // A stopping server still answers a call with its handler's error, and is gone when the retry comes.
+        let has_retried = runs > 0 && call.has_retried_failure(settings.retry);
+        let is_retry_refused = self.has_stopped && has_retried && status.code() == Code::ECONNREFUSED;
         let may_be_lost = call.harm >= Harm::Interrupted;
         let is_kept = runs > 1 && status.message().contains("has kept the buffer");
         require(
@@ -173,6 +176,7 @@ impl History {
                 || is_dropped
                 || is_late
                 || is_refused
+                || is_retry_refused
                 || (may_be_lost && is_lost(status)),
             "4 or 5, nothing has caused an error",
         );
