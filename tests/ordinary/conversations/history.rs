@@ -165,8 +165,8 @@ impl History {
         let is_late = call.way.timeout.is_some() && [Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code());
         let is_refused = self.has_stopped && runs == 0 && is_refusal(status, self.had_no_client);
         // A stopping server still answers a call with its handler's error, and is gone when the retry comes.
-        let has_retried = runs > 0 && call.has_retried_failure(settings.retry);
-        let is_retry_refused = self.has_stopped && has_retried && status.code() == Code::ECONNREFUSED;
+        let has_retried = runs > 0 && call.way.failure.is_some() && call.has_retried_failure(settings.retry);
+        let is_retry_refused = self.has_stopped && has_retried && is_lost(status);
         let may_be_lost = call.harm >= Harm::Interrupted;
         let is_kept = runs > 1 && status.message().contains("has kept the buffer");
         require(
