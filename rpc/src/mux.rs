@@ -44,5 +44,5 @@ pub(crate) use self::received::Taken;
 pub(crate) use self::receiving::Next;
 pub(crate) use self::state::StreamEnd;
 
-/// The streams of one connection, by default. That is enough for a gateway's users, and so many take about 70 MB on each side.
+/// The default limit of open streams on one connection. It is enough for a gateway's users. At about 7 kB each, they take 70 MB on each side.
 pub(crate) const MAX_STREAMS: usize = 10_000;

@@ -309,7 +309,7 @@ impl Script {
                 Act::Slow => self.call(10, 10, time(20)),
                 Act::Download => self.download(),
                 Act::Upload => {
-                    // So many use up the connection's credit too.
+                    // With up to 30 uploads, the connection's credit runs out too.
                     let most = if self.world.settings.has_small_quota && one_in(8) { 30 } else { 6 };
                     (0..fastrand::u8(1..most)).for_each(|_| self.upload());
                 }

@@ -35,7 +35,7 @@ impl StreamEnd {
     }
 }
 
-/// Whether the peer has received all messages of a stream of bytes: see [`super::closing`].
+/// What this side knows about the arrival of the messages that it has sent on a byte stream. See [`super::closing`].
 pub(super) enum Delivery {
     Unknown,
     /// This side has closed the stream, and the peer will answer.

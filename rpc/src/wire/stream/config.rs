@@ -55,7 +55,7 @@ impl StreamConfig {
         Self { attachments: true, packs: true, ..self }
     }
 
-    /// The same limits for a stream whose settings name this `kind`.
+    /// Returns this configuration with `kind` as the kind that the stream announces to its peer.
     pub(crate) fn of_kind(self, kind: StreamKind) -> Self {
         Self { kind: Some(kind), ..self }
     }
