@@ -247,7 +247,9 @@ impl Receiver {
         drop(state);
 
         let cancellation = Cancellation::default();
-        let (reading, signal, call) = (self.reading.clone(), cancellation.clone(), self.call.clone());
+        let reading = self.reading.clone();
+        let signal = cancellation.clone();
+        let call = self.call.clone();
         let afterwards = file.afterwards.take();
 
         let work = async move {

@@ -175,7 +175,9 @@ impl Drop for Replacement {
         if self.is_complete || self.process != std::process::id() {
             return;
         }
-        let (file, folder, mut hidden) = (self.file.clone(), self.folder.clone(), self.hidden.take());
+        let file = self.file.clone();
+        let folder = self.folder.clone();
+        let mut hidden = self.hidden.take();
         let remove =
             move |name: Option<OsString>| _ = name.map(|name| rustix::fs::unlinkat(&folder, name, AtFlags::empty()));
         if Dispatcher::current().is_none() {

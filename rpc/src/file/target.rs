@@ -116,7 +116,9 @@ impl FileTarget {
 
     /// Writes `pieces` after the earlier ones, whose job must have ended.
     pub(crate) fn write(&mut self, pieces: Vec<Bytes>) -> Job<()> {
-        let (file, mut offset, checks) = (self.file.clone(), self.offset, self.checks.clone());
+        let file = self.file.clone();
+        let checks = self.checks.clone();
+        let mut offset = self.offset;
         self.offset = offset.map(|offset| offset + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>());
         Job::run(self.disk, move |is_wanted| {
             for piece in pieces {

@@ -151,7 +151,9 @@ pub fn holds_record_lock(file: impl AsFd) -> bool {
         let Some((start, end)) = ranges.pop() else { break };
         // SAFETY: the struct has only integers.
         let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-        (lock.l_type, lock.l_start, lock.l_len) = (libc::F_WRLCK as _, start, end - start);
+        lock.l_type = libc::F_WRLCK as _;
+        lock.l_start = start;
+        lock.l_len = end - start;
         // SAFETY: the descriptor is open, and the call writes only to `lock`.
         let result = unsafe { libc::fcntl(file.as_fd().as_raw_fd(), libc::F_OFD_GETLK, &raw mut lock) };
         if result != 0 || libc::c_int::from(lock.l_type) == libc::F_UNLCK {
