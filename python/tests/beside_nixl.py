@@ -3,6 +3,8 @@
 import os
 import subprocess
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import numpy as np
@@ -66,11 +68,31 @@ def card_count(name: str) -> int:
     return int(dict(map(str.split, lines))[name])
 
 
+def start_nixl_during_our_load() -> list[Agents | Calls]:
+    """Needs `stalled_load.c`, which holds our thread back just before it loads the first module of UCX."""
+    with ThreadPoolExecutor() as pool:
+        calls = Calls()
+        first_call = pool.submit(calls.move)
+        while not Path("stalled").exists():
+            assert not first_call.done(), "the load has not been stalled"
+            time.sleep(0.01)
+        agents = Agents()
+        Path("stalled").unlink()
+        first_call.result()
+    return [calls, agents]
+
+
 def main(names: list[str]) -> None:
     """Starts the users in this order, and lets all move bytes after each start. Prints each mapped libucp."""
     users: list[Agents | Calls] = []
     for name in names:
-        users.append(Agents() if name == "nixl" else Calls())
+        match name:
+            case "import":
+                import nixl  # noqa: F401
+            case "both":
+                users += start_nixl_during_our_load()
+            case _:
+                users.append(Agents() if name == "nixl" else Calls())
         for user in users:
             user.move()
     print(*{it for it in Path("/proc/self/maps").read_text().split() if "/libucp" in it}, sep="\n")
@@ -99,6 +121,20 @@ def no_ucx(tmp_path: Path) -> str:
 def test_after_nixl_we_take_its_ucx_although_the_system_has_one() -> None:
     [only] = libraries("nixl ucrpc", LD_LIBRARY_PATH=os.environ["SYSTEM_UCX"])
     assert NIXLS_UCX in only
+
+
+def test_once_nixl_is_imported_we_take_its_ucx_before_its_first_agent() -> None:
+    [only] = libraries("import ucrpc nixl", LD_LIBRARY_PATH=os.environ["SYSTEM_UCX"])
+    assert NIXLS_UCX in only
+
+
+def test_nixl_may_start_while_we_load_the_systems_ucx(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    source, stall = Path(__file__).with_name("stalled_load.c"), tmp_path / "stall.so"
+    subprocess.run([os.environ.get("CC", "cc"), "-O2", "-shared", "-fPIC", source, "-ldl", "-o", stall], check=True)
+    monkeypatch.chdir(tmp_path)
+    preload = f"./stall.so {os.environ['LD_PRELOAD']}"
+    found = libraries("both", LD_LIBRARY_PATH=os.environ["SYSTEM_UCX"], LD_PRELOAD=preload)
+    assert sorted(NIXLS_UCX in it for it in found) == [False, True]
 
 
 def test_before_nixl_we_keep_the_systems_ucx() -> None:

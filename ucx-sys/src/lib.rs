@@ -35,8 +35,9 @@
 //!
 //! # One UCX in a process
 //!
-//! [`load`] takes the UCX that the process has already, also a Python wheel's with renamed libraries. Otherwise it takes the system's, or
-//! the one that [`fall_back_to`] names.
+//! [`load`] takes the UCX that the process has already, also a Python wheel's with renamed libraries. Next comes the UCX of a wheel
+//! that is in use and will load it later, as NIXL's does. Otherwise it takes the system's, or the one that [`fall_back_to`] names. No other
+//! thread can load a library between that choice and UCX's last module.
 //!
 //! # Settings
 //!
@@ -81,6 +82,8 @@ mod error;
 mod functions;
 mod inline;
 mod libraries;
+#[cfg(all(target_os = "linux", not(feature = "link")))]
+mod linker;
 mod loader;
 pub mod newer;
 mod settings;

@@ -46,11 +46,26 @@ pub(crate) fn libucp_of(libucs: &Path) -> PathBuf {
     mapped.unwrap_or_else(|| libucp_in(libucs.parent().unwrap_or(libucs)))
 }
 
+/// The folder of a wheel's libraries that has a UCX with verbs, and from which the process has loaded something. Importing NIXL does that,
+/// long before its first agent loads UCX.
+#[cfg(all(target_os = "linux", not(feature = "link")))]
+pub(crate) fn wheel_in_use() -> Option<PathBuf> {
+    let files = mapped_files();
+    let mut folders: Vec<_> = files.iter().filter_map(|file| file.parent()).collect();
+    folders.dedup();
+    let is_of_wheel = |folder: &&Path| folder.extension().is_some_and(|extension| extension == "libs");
+    let has_verbs = |folder: &&Path| folder.join("ucx/libuct_ib.so.0.0.0").exists() && libucp_in(folder).exists();
+    folders.into_iter().filter(is_of_wheel).find(has_verbs).map(Path::to_owned)
+}
+
 fn mapped_libucp() -> Vec<PathBuf> {
+    mapped_files().into_iter().filter(|path| stem(path) == Some("libucp")).collect()
+}
+
+fn mapped_files() -> Vec<PathBuf> {
     let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
     let paths = maps.split(|byte| *byte == b'\n').filter_map(|line| Some(&line[memchr::memchr(b'/', line)?..]));
-    let paths = paths.map(|path| Path::new(OsStr::from_bytes(path)));
-    paths.filter(|path| stem(path) == Some("libucp")).map(Path::to_owned).collect()
+    paths.map(|path| PathBuf::from(OsStr::from_bytes(path))).collect()
 }
 
 /// The libucs that `library` is or uses. `None` if that library is not loaded.

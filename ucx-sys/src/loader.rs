@@ -13,6 +13,7 @@ use libloading::os::unix::Library;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 /// The environment variable that selects the library.
 const LIBRARY_VARIABLE: &str = "UCRPC_UCX_LIBRARY";
@@ -24,6 +25,9 @@ const SIBLINGS: [&str; 3] = ["libucm.so.0", "libucs.so.0", "libuct.so.0"];
 const MINIMUM: (u32, u32) = (1, 13);
 /// The signals for which UCX installs handlers when it is loaded, unless told otherwise.
 const SIGNALS: [c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGFPE, libc::SIGILL, libc::SIGHUP];
+
+/// How long another library may take from loading a wheel's UCX to starting it. Only a library that never starts it makes us wait this long.
+const OTHERS_START: Duration = Duration::from_secs(1);
 
 /// The folder that [`fall_back_to`] has named.
 static FALLBACK: OnceLock<PathBuf> = OnceLock::new();
@@ -59,7 +63,8 @@ impl std::fmt::Debug for Ucx {
 
 /// Loads UCX. Later calls return the result of the first one.
 ///
-/// The library is the one that the process has already, under any name, or else the `libucp.so.0` that the dynamic linker finds.
+/// The library is the one that the process has already, under any name. On a host with a ConnectX card, the next choice is the one in a
+/// Python wheel of which the process has loaded other libraries. The last is the `libucp.so.0` that the dynamic linker finds.
 /// `UCRPC_UCX_LIBRARY` selects another. That variable may contain the path of a libucp (with libuct, libucs and libucm in the same
 /// folder), the path of that folder, or `none`.
 ///
@@ -80,7 +85,7 @@ pub fn load() -> Result<&'static Ucx, &'static LoadError> {
 }
 
 /// Names the folder of a UCX that [`load`] takes if the system has none, or none with verbs although there is an RDMA device. A UCX that
-/// is in the process already, or that the user has selected, comes first. Only the first call counts, and only before [`load`].
+/// is in the process or in a wheel that it uses, or that the user has selected, comes first. Only the first call counts, and only before [`load`].
 pub fn fall_back_to(folder: PathBuf) {
     FALLBACK.get_or_init(|| folder);
 }
@@ -94,7 +99,22 @@ fn load_once() -> Result<Ucx, LoadError> {
         let attempt = Attempt { library: SONAME.into(), reason: "UCX runs only on Linux".into() };
         return Err(LoadError::NotFound { tried: vec![attempt] });
     }
-    let present = libraries::libucs_in_process();
+    // Another thread may be starting a UCX that is in the process, and holds its locks while it waits for the linker's.
+    #[cfg(all(target_os = "linux", not(feature = "link")))]
+    if let Some(first) = crate::linker::exclusively(|| {
+        libraries::libucs_in_process().is_none().then(|| {
+            // A wheel brings its own libibverbs, with a driver only for these cards.
+            let wheel = || libraries::wheel_in_use().filter(|_| settings::has_driver("mlx5_core"));
+            set_up(choice.clone().or_else(|| wheel().map(PathBuf::into_os_string)).as_deref(), None)
+        })
+    }) {
+        return first;
+    }
+    set_up(choice.as_deref(), libraries::libucs_in_process().as_deref())
+}
+
+/// Loads the library or folder `choice`, or else the usual one. `present` is the libucs that the process has.
+fn set_up(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Ucx, LoadError> {
     let was_in_process = cfg!(feature = "link") || present.is_some();
     let devices = Devices::here();
     let defaults = settings::defaults(devices);
@@ -112,8 +132,9 @@ fn load_once() -> Result<Ucx, LoadError> {
     let transient: &[&str] = if early.iter().any(|(name, _)| *name == MEMORY_EVENTS) { &[MEMORY_EVENTS] } else { &[] };
     let has_disabled_hooks = !transient.is_empty() && !was_in_process;
     let allows_hooks = |version| has_disabled_hooks && settings::others_need_hooks(devices, version);
-    let mut opened = open_and_resolve(choice.as_deref(), present.as_deref(), allows_hooks);
+    let mut opened = open_and_resolve(choice, present, allows_hooks);
     if let Some(folder) = FALLBACK.get().filter(|_| choice.is_none() && !was_in_process)
+        && !matches!(opened, Err(LoadError::Conflict { .. }))
         && (opened.is_err() || (devices.rdma && libraries::libucs_with_verbs().is_none()))
     {
         // The system's library stays mapped, but nothing uses it, and it has no module that could clash.
@@ -189,9 +210,9 @@ fn open_and_resolve(
         Functions::resolve(&lookup).map_err(|names| LoadError::MissingSymbol { library: path.clone(), names })?;
 
     if path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"libucp-")) {
-        leave_out_efa(&lookup);
+        leave_out_efa(&lookup, present.is_some());
     }
-    // Another thread may be loading a second UCX. Ours is safe from that once it has its module for verbs.
+    // A second UCX cannot harm ours once that has its modules. It can have come first only if we do not hold the linker's lock.
     load_modules(&lookup);
     match libraries::libucs_with_verbs() {
         Some(other) if !is_ours(&other) => conflict(&other),
@@ -204,9 +225,17 @@ type Lookup<'a> = &'a dyn Fn(&'static str) -> Option<*mut c_void>;
 
 /// Keeps a wheel's UCX from loading its module for Amazon's EFA, unless there is such a device. That module mixes the wheel's libibverbs with
 /// the system's, and the process then crashes at its exit. NIXL does the same before it starts UCX.
-fn leave_out_efa(lookup: Lookup<'_>) {
-    if std::env::var_os("UCX_MODULES").is_none()
-        && !settings::has_efa()
+///
+/// The setting has no lock. If another library has loaded this UCX, which `is_shared` says, it may be changing the setting right now. So it
+/// gets some time to load the module for verbs, after which the setting does not matter.
+fn leave_out_efa(lookup: Lookup<'_>, is_shared: bool) {
+    let until = Instant::now() + OTHERS_START;
+    while is_shared && libraries::libucs_with_verbs().is_none() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    if libraries::libucs_with_verbs().is_none()
+        && std::env::var_os("UCX_MODULES").is_none()
+        && !settings::has_driver("efa")
         && let Some(set) = lookup("ucs_global_opts_set_value")
     {
         type Set = unsafe extern "C" fn(*const c_char, *const c_char) -> ucs_status_t;

@@ -123,10 +123,10 @@ impl Devices {
     }
 }
 
-/// Returns true if this machine has one of Amazon's EFA devices.
-pub(crate) fn has_efa() -> bool {
+/// Returns true if this machine has an RDMA device with the kernel's driver `name`.
+pub(crate) fn has_driver(name: &str) -> bool {
     let mut devices = std::fs::read_dir("/sys/class/infiniband").into_iter().flatten().flatten();
-    devices.any(|device| std::fs::read_link(device.path().join("device/driver")).is_ok_and(|to| to.ends_with("efa")))
+    devices.any(|device| std::fs::read_link(device.path().join("device/driver")).is_ok_and(|to| to.ends_with(name)))
 }
 
 const fn default(name: &'static str, value: &'static str, read: Read, why: &'static str) -> Default {

@@ -2,7 +2,6 @@
 
 import contextlib
 import re
-import sys
 from importlib.machinery import PathFinder
 from pathlib import Path
 
@@ -23,7 +22,7 @@ def ucx_folder() -> Path | None:
     installed = {name: package.with_name(f"{name}.libs") for name in _BUILDS if (package := _folder_of(name))}
     if not installed:
         return None
-    preferred = [*(name for name in _BUILDS if name in sys.modules), *_builds_for_torch(), *_BUILDS]
+    preferred = [*_builds_for_torch(), *_BUILDS]
     return next(installed[name] for name in preferred if name in installed)
 
 
