@@ -187,7 +187,7 @@ pub enum FallbackReason {
     #[error("the peer has no ucx: {0}")]
     PeerHasNone(Cow<'static, str>),
     /// The two UCX versions are not known to work together.
-    #[error("ucx versions differ: {ours} here, {theirs} there")]
+    #[error("ucx versions differ: {ours} here, {theirs} there; choose one for both with UCRPC_UCX_LIBRARY")]
     VersionMismatch {
         /// Our `major.minor.patch`.
         ours: String,

@@ -170,14 +170,14 @@ fn each_side_sees_the_reason_from_its_own_point_of_view() {
         (
             auto(ok()),
             auto(Ok(info((1, 16, 0), 7))),
-            "ucx versions differ: 1.16.0 here, 1.13.1 there",
-            "ucx versions differ: 1.13.1 here, 1.16.0 there",
+            "ucx versions differ: 1.16.0 here, 1.13.1 there; choose one for both with UCRPC_UCX_LIBRARY",
+            "ucx versions differ: 1.13.1 here, 1.16.0 there; choose one for both with UCRPC_UCX_LIBRARY",
         ),
         (
             auto(ok()),
             auto(Ok(info((2, 13, 1), 7))),
-            "ucx versions differ: 2.13.1 here, 1.13.1 there",
-            "ucx versions differ: 1.13.1 here, 2.13.1 there",
+            "ucx versions differ: 2.13.1 here, 1.13.1 there; choose one for both with UCRPC_UCX_LIBRARY",
+            "ucx versions differ: 1.13.1 here, 2.13.1 there; choose one for both with UCRPC_UCX_LIBRARY",
         ),
         (
             auto(ok()),
