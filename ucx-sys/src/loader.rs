@@ -126,7 +126,10 @@ fn set_up(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Ucx, LoadErr
         was_in_process,
     );
     let is_for_contexts = |name| defaults.iter().any(|default| default.name == name && default.read == Read::Context);
-    let (later, early): (Vec<_>, Vec<_>) = ours.into_iter().partition(|(name, _)| is_for_contexts(*name));
+    // A UCX that is in the process has read the early ones. If another thread is starting it, it would warn of them as unused.
+    ours.retain(|(name, _)| !was_in_process || *name != MEMORY_EVENTS);
+    let (later, early): (Vec<_>, Vec<_>) =
+        ours.into_iter().partition(|(name, _)| was_in_process || is_for_contexts(*name));
     environment::change(&early, &[]);
     let take_back = || environment::change(&[], &early.iter().map(|(name, _)| *name).collect::<Vec<_>>());
     let transient: &[&str] = if early.iter().any(|(name, _)| *name == MEMORY_EVENTS) { &[MEMORY_EVENTS] } else { &[] };
@@ -142,13 +145,13 @@ fn set_up(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Ucx, LoadErr
     }
     let Opened { functions, version, path, printer } = opened.inspect_err(|_| take_back())?;
     let (modifiable, variables): (Vec<_>, Vec<_>) =
-        later.into_iter().partition(|(name, _)| settings::is_modifiable(name, version));
-    environment::change(&variables, transient);
+        later.into_iter().partition(|(name, _)| is_for_contexts(*name) && settings::is_modifiable(name, version));
     let missing_optional = functions.missing_optional();
     let ucx = Ucx { functions, version, path, was_in_process, settings, modifiable, missing_optional, printer };
     if was_in_process {
         ucx.catch_up();
     }
+    environment::change(&variables, transient);
     Ok(ucx)
 }
 
