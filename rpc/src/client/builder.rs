@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::__private::Mutex;
-use ucrpc_transport::__private::{for_outages, outage, requires_rdma};
+use ucrpc_transport::__private::{PAUSE_WITHOUT_TCP, for_outages, outage, requires_rdma};
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
 use super::attempts::Starts;
@@ -382,7 +382,7 @@ impl ChannelBuilder {
     }
 
     /// How long to wait between attempts to connect while a server cannot be reached. Default: 20 ms doubling up to 3
-    /// s, or up to 1 s if the channel [requires RDMA](Self::require_rdma), half of it random.
+    /// s, or up to 750 ms if the channel [requires RDMA](Self::require_rdma), half of it random.
     pub fn reconnect(mut self, backoff: Backoff) -> Self {
         (self.settings.backoff, self.has_backoff) = (backoff, true);
         self
@@ -468,7 +468,7 @@ impl ChannelBuilder {
         };
         let (mut settings, now) = (self.settings, Instant::now());
         if !self.has_backoff && requires_rdma(&settings.connection) {
-            settings.backoff.max = settings.backoff.max.min(Duration::from_secs(1));
+            settings.backoff.max = settings.backoff.max.min(PAUSE_WITHOUT_TCP);
         }
         settings.limits = settings.limits.with_room_for(settings.max_message);
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();

@@ -15,6 +15,10 @@ pub(crate) const FORGOTTEN: Duration = Duration::from_secs(3600);
 /// The most processes behind one address whose broken connections are remembered.
 const MAX_SERVERS: usize = 16;
 
+/// The longest pause between the handshakes of a channel that requires RDMA. With the 2 s of a proof that has just missed the link's
+/// return, and the next handshake, that makes 3 s.
+pub const PAUSE_WITHOUT_TCP: Duration = Duration::from_millis(750);
+
 /// Pauses that double.
 struct Schedule {
     first: Duration,

@@ -269,9 +269,12 @@ impl Client {
     fn try_next(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
         let Some((survey, search)) = &mut self.search else { unreachable!("attempts follow the exchange of ports") };
         let is_late = self.last_start.is_some_and(|at| cx.io.now >= at);
-        if self.attempts >= MAX_ATTEMPTS || !search.advance(&history(), cx.io.now, is_late) {
-            return Err(Setback::Final(search.reason(&history(), cx.io.now)));
+        let mut history = history();
+        if self.attempts >= MAX_ATTEMPTS || !search.advance(&history, cx.io.now, is_late) {
+            return Err(Setback::Final(search.reason(&history, cx.io.now)));
         }
+        search.note_attempt(&mut history, cx.io.now);
+        drop(history);
 
         self.state = State::Preparing(Preparing::begin(cx, survey, &search.topology, &search.current().rails));
         self.poll(cx, out)

@@ -17,6 +17,8 @@ pub(super) struct Record {
     pub(super) has_worked: bool,
     /// When the last attempt has ended.
     pub(super) tried: Instant,
+    /// When the last attempt has begun that followed a fault.
+    pub(super) retested: Option<Instant>,
 }
 
 /// The records of paths, by a hash of their ports.
@@ -29,7 +31,8 @@ impl History {
     }
 
     pub(super) fn note_fault(&mut self, path: u64, fault: Fault, now: Instant) {
-        let has_none = Record { fault: None, strikes: Strikes::none(now), has_worked: false, tried: now };
+        let has_none =
+            Record { fault: None, strikes: Strikes::none(now), has_worked: false, tried: now, retested: None };
         let mut record = Record { tried: now, ..self.get(path, now).unwrap_or(has_none) };
         if record.fault.replace(fault).is_none() {
             // Another dispatcher may have noted its success with a later time.
@@ -39,8 +42,17 @@ impl History {
         self.insert(path, record);
     }
 
+    pub(super) fn note_attempt(&mut self, path: u64, now: Instant) {
+        if let Some(record) = self.0.get_mut(&path).filter(|record| record.fault.is_some()) {
+            record.retested = Some(now);
+        }
+    }
+
     pub(super) fn note_success(&mut self, path: u64, now: Instant) {
-        self.insert(path, Record { fault: None, strikes: Strikes::none(now), has_worked: true, tried: now });
+        self.insert(
+            path,
+            Record { fault: None, strikes: Strikes::none(now), has_worked: true, tried: now, retested: None },
+        );
     }
 
     fn insert(&mut self, path: u64, record: Record) {

@@ -7,7 +7,7 @@
 //! - Among equally good paths, those come first whose ports have failed least, here or with similar servers.
 //! - When time runs out, a last attempt takes a path that has worked.
 //! - A client that [requires RDMA](Search::without_tcp) has no TCP to use during a pause. If all likely paths have failed, each of
-//!   its handshakes tries one of them again.
+//!   its handshakes tries one of them again, unless another handshake of the process has just done so.
 //!
 //! A channel that has not got the best path comes back with a [`Goal`], for one attempt at a better one. So hints and other servers only
 //! delay a path, and never exclude it.
@@ -35,6 +35,10 @@ const SILENT_PORTS: u32 = 2;
 /// Different subnet managers count like so many silent ports.
 const APART: u32 = 8;
 
+/// How often all clients of a process that require RDMA together try a path that has failed. UCX keeps the endpoints of a failed proof
+/// for half a minute on both sides, so a crowd of channels would otherwise use up their queue pairs and locked memory.
+const RETEST: Duration = Duration::from_secs(1);
+
 /// A path, with its keys in the history.
 struct Candidate {
     path: Path,
@@ -61,6 +65,10 @@ impl Known<'_> {
     fn pause(&self, now: Instant) -> Option<Duration> {
         self.fault()?;
         self.here?.strikes.pause(now)
+    }
+
+    fn is_being_retested(&self, now: Instant) -> bool {
+        self.here.and_then(|record| record.retested).is_some_and(|began| now < began + RETEST)
     }
 
     fn is_proven(&self) -> bool {
@@ -161,10 +169,17 @@ impl Search {
         let all = self.known(history, now);
         let mut pool: Vec<_> = all.iter().copied().filter(|known| known.pause(now).is_none()).collect();
 
-        if let Some(next) = self.without_tcp.filter(|_| !self.has_failed).and_then(|luck| repeat(&all, &pool, luck)) {
-            self.current = next;
-            self.is_last_attempt = true;
-            return true;
+        if let Some(luck) = self.without_tcp {
+            pool.retain(|known| !known.is_being_retested(now));
+            if self.has_failed && has_just_guessed(&all) {
+                return false;
+            }
+            if let Some(failed) = to_repeat(&all, &pool, luck).filter(|_| !self.has_failed) {
+                let free = failed.iter().filter(|known| !known.is_being_retested(now));
+                let Some(next) = free.min_by_key(|known| known.here.map(|record| record.tried)) else { return false };
+                (self.current, self.is_last_attempt) = (next.index, true);
+                return true;
+            }
         }
 
         if self.is_last_attempt {
@@ -230,6 +245,11 @@ impl Search {
             }
         }
         networks
+    }
+
+    /// The handshake begins to try the path that [`Self::advance`] has chosen.
+    pub fn note_attempt(&self, history: &mut History, now: Instant) {
+        history.note_attempt(self.candidates[self.current].here, now);
     }
 
     pub fn note_success(&self, history: &mut History, now: Instant) {
@@ -344,15 +364,23 @@ fn pursue(goal: Goal, pool: &mut Vec<Known<'_>>) {
     *pool = vec![pool[goal.luck as usize / 4 % pool.len()]];
 }
 
-/// The path to try in spite of its pause, unless the `pool` of those without one has a better choice. The paths that would work in a sound
-/// cluster take turns. The others get a quarter of the handshakes, or else those between unconnected ports would delay the end of an outage.
-fn repeat(all: &[Known<'_>], pool: &[Known<'_>], luck: u32) -> Option<usize> {
+/// The failed paths of which to try one in spite of its pause, unless the `pool` of those without a pause has a better choice. The paths that
+/// would work in a sound cluster take turns. The others get at most a quarter of the handshakes, or else those between unconnected ports
+/// would delay the end of an outage.
+fn to_repeat<'a>(all: &[Known<'a>], pool: &[Known<'_>], luck: u32) -> Option<Vec<Known<'a>>> {
     let mut failed: Vec<_> = all.iter().copied().filter(|known| known.fault().is_some()).collect();
-    let explores = !narrow(&mut failed, Known::is_expected) || luck.is_multiple_of(4);
-    if pool.iter().any(|known| if known.is_expected() { known.fault().is_none() } else { explores }) {
-        return None;
-    }
-    failed.iter().min_by_key(|known| known.here.map(|record| record.tried)).map(|known| known.index)
+    let explores = !narrow(&mut failed, Known::is_expected) || (luck.is_multiple_of(4) && !has_just_guessed(all));
+    let has_better = pool.iter().any(|known| if known.is_expected() { known.fault().is_none() } else { explores });
+    (!has_better && !failed.is_empty()).then_some(failed)
+}
+
+/// Returns true if the latest fault with this server is that of an unlikely path, although some path to it has worked. A client without
+/// TCP then tries a likely one next, because the link may be back.
+fn has_just_guessed(all: &[Known<'_>]) -> bool {
+    let failed = all.iter().filter(|known| known.fault().is_some());
+    let latest = failed.max_by_key(|known| known.here.map(|record| record.tried));
+    latest.is_some_and(|known| !known.is_expected())
+        && all.iter().any(|known| known.here.is_some_and(|it| it.has_worked))
 }
 
 /// Keeps the paths that fit, and returns true, unless there are none.

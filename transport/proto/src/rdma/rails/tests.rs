@@ -1,4 +1,5 @@
 mod clusters;
+mod outages;
 
 use core::net::Ipv4Addr;
 use std::{
