@@ -90,6 +90,8 @@ async fn failure(host: &str) {
     let never_tcp = async || call(&client).await.inspect(|is_ucx| assert!(is_ucx, "a call has taken tcp"));
 
     set("1: DOWN", "1");
+    let never_tcp =
+        async || never_tcp().await.inspect_err(|status| assert!(status.message().contains("rdma"), "{status}"));
     let names_port = |status: Status| status.code() == Code::ERDMA && status.message().contains("sim0:1 is down");
     wait.asking("calls fail with the reason", async || never_tcp().await.is_err_and(names_port)).await;
     set("4: ACTIVE", "0");
@@ -120,7 +122,7 @@ async fn serve_on_one_dispatcher() {
 /// The ports stay up, so only a handshake can tell whether the cable is back.
 async fn crowd() {
     const CLIENTS: usize = 100;
-    /// Other clients avoid a path for 30 s after its first fault.
+    /// Other clients avoid a path for 30 s after its first fault. The transport's `rails/tests/outages.rs` checks the exact times.
     const WITHIN_THE_PAUSE: Wait = Wait::up_to(Duration::from_secs(20)).every(Duration::from_millis(20));
 
     let mut server = Peer::start_with("demand", "serve", &[]);
@@ -174,6 +176,12 @@ async fn reasons() {
         assert!(status.code() == Code::ERDMA && status.message().contains(words) && status.did_not_run(), "{status}");
         assert_eq!(status.kind(), GrpcCode::Unavailable);
     }
+
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let channel = Channel::builder(format!("auto://{}", silent.local_addr().expect("an address")));
+    let client = EchoClient::new(channel.timeout(Duration::from_millis(50)).connect_lazy().expect("an address"));
+    let status = call(&client).await.expect_err("no answer");
+    assert!(status.code() == Code::ERPCTIMEDOUT && status.message().contains("requires rdma"), "{status}");
 
     let (_server, address) = serve(&[("SCHEME", "tcp")]);
     let waiting = open(Channel::builder(address.replace("tcp:", "auto:")).wait_for_ready(true));

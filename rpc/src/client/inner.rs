@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::__private::outage::{ClientRules, Role};
-use ucrpc_transport::__private::{has_own_keepalive, peer};
+use ucrpc_transport::__private::{has_own_keepalive, peer, requires_rdma};
 use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 use ucrpc_transport::{__private::check_secrecy, Sender};
 
@@ -302,6 +302,13 @@ impl ChannelInner {
             Some(why) => format!("{}, while waiting for a leader: {}", self.without_leader(), why.message()),
             None => format!("{}, while waiting for a leader", self.without_leader()),
         }
+    }
+
+    /// Tells a call that has got no connection in time that the channel would take none over TCP.
+    #[cold]
+    pub(super) fn with_demand(&self) -> &'static str {
+        let automatic = self.of_subchannels(|it| matches!(it.endpoint.address, Address::Auto(_)).then_some(()));
+        if !automatic.is_empty() && requires_rdma(&self.connection) { "; the channel requires rdma" } else { "" }
     }
 
     /// Says why an election has no leader that can be called. The channel then keeps the last one, whose errors do not tell.

@@ -259,6 +259,10 @@ pub trait ErrorExt {
     #[must_use]
     fn at(self, address: Option<SocketAddr>) -> Self;
 
+    /// Adds that the connection ran over RDMA, if the error is one that a broken link may cause.
+    #[must_use]
+    fn over_rdma(self) -> Self;
+
     fn timed_out(what: &str, after: Duration) -> Self;
 }
 
@@ -271,6 +275,14 @@ impl ErrorExt for Error {
     fn at(mut self, address: Option<SocketAddr>) -> Self {
         if let Some(address) = address.map(|address| address.to_string()).filter(|at| !self.details.text.contains(at)) {
             self.details.text = format!("{} ({address})", self.details.text).into();
+        }
+        self
+    }
+
+    fn over_rdma(mut self) -> Self {
+        let is_break = matches!(self.kind(), ErrorKind::TimedOut | ErrorKind::Reset | ErrorKind::Unreachable);
+        if is_break && !self.details.text.contains("rdma") {
+            self.details.text = format!("{} (over rdma)", self.details.text).into();
         }
         self
     }

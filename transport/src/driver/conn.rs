@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     Error,
-    error::ErrorKindExt,
+    error::{ErrorExt, ErrorKindExt},
     link::{Link, core::ConnCore},
     open::Opening,
     ucx::{EndpointId, WorkerId},
@@ -95,10 +95,14 @@ impl Conn {
     }
 
     /// Replaces the error of a failed write, if the peer had closed the connection before it received anything. A connection that
-    /// breaks during an outage has the outage's error, because the peer or a card has only given up sooner.
+    /// breaks during an outage has the outage's error, because the peer or a card has only given up sooner. A break of RDMA says so.
     pub(crate) fn explain(&mut self, error: Error) -> Error {
         let link = self.state.link_mut().filter(|_| !error.kind().is_orderly());
-        if let Some(error) = link.and_then(|link| link.outage_error(&mut self.core)) {
+        let outage = link.and_then(|link| link.outage_error(&mut self.core));
+        if self.core.shared.info.get().is_some_and(|info| info.route.is_rdma) {
+            return outage.unwrap_or(error).over_rdma();
+        }
+        if let Some(error) = outage {
             return error;
         }
 
