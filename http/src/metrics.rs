@@ -210,17 +210,22 @@ fn calls(activity: &Activity, all: &mut Vec<Family>) {
     let mut errors = family("server_call_errors_total", "Calls that ended with an error.", COUNTER);
     let help = "Time from the start of a call's handler to its result.";
     let mut durations = family("server_call_duration_seconds", help, HISTOGRAM);
+    let help = "Time from the start of a call's handler to the first message of the stream that it returns.";
+    let mut first_messages = family("server_first_message_seconds", help, HISTOGRAM);
     for method in &activity.methods {
         let labels = vec![("service", method.service.to_owned()), ("method", method.method.to_owned())];
         let mut codes = method.errors.clone();
         *codes.entry(Some(Code::OK)).or_default() += method.succeeded;
         codes.into_iter().for_each(|(code, count)| calls.add(and(&labels, "code", code_name(code)), count as f64));
         errors.add(labels.clone(), method.failed as f64);
+        if method.first_messages.count() > 0 {
+            first_messages.add_histogram(labels.clone(), &method.first_messages);
+        }
         durations.add_histogram(labels, &method.durations);
     }
     let refused = activity.refused.iter().map(|(code, count)| (vec![("code", code_name(*code))], *count));
     let refused = family("server_refused_total", "Calls that got no handler, by their code.", COUNTER).with(refused);
-    all.extend([calls, errors, refused, durations]);
+    all.extend([calls, errors, refused, durations, first_messages]);
 }
 
 /// The methods that have had calls and return a stream. Alerts need them, because a subscription usually ends by being cancelled.

@@ -81,6 +81,21 @@ def test_a_reader_that_closes_its_stream_cancels_the_call(server: ucrpc.Server) 
     assert codes() == ["ECANCELED"]
 
 
+def test_the_metrics_time_the_first_message_of_a_stream_that_is_still_open() -> None:
+    with (
+        ucrpc.Server("auto://127.0.0.1:0", service, http=True) as server,
+        ucrpc.Channel(server.address, timeout=PATIENCE) as channel,
+    ):
+        for method, call in CALLS.items():
+            call(channel, f"test.Kinds/{method}")
+        stream = channel.open("test.Kinds/endless")
+        next(stream)
+        with urllib.request.urlopen(f"http://{server.address.partition('//')[2]}/metrics", timeout=PATIENCE) as page:
+            counts = re.findall(r'first_message_seconds_count{.*method="(\w+)"} (\d+)', page.read().decode())
+        stream.close()
+    assert counts == [("both", "1"), ("down", "1"), ("endless", "1")]
+
+
 def test_a_channel_carries_more_than_a_thousand_streams(server: ucrpc.Server) -> None:
     with ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
         streams = [channel.open("test.Kinds/endless", b"first") for _ in range(1100)]

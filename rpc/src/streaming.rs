@@ -52,6 +52,7 @@ mod bursts;
 mod byte_stream;
 mod end_watcher;
 pub(crate) mod files;
+pub(crate) mod first_message;
 pub(crate) mod message_batch;
 pub(crate) mod messages;
 pub(crate) mod piped;

@@ -325,6 +325,9 @@ impl Admitted<'_> {
             Some(server.latencies.as_ref().map_or_else(Instant::now, |latencies| latencies.begin(self.read)));
         let Some((context, _)) = input else { return true };
         ending.deadline = context.deadline();
+        if ending.called.declared().is_some_and(|method| method.server_streaming) {
+            ending.time_first_message(self.server, context);
+        }
         if !is_observed {
             return true;
         }

@@ -9,8 +9,10 @@ use super::execution::stopwatch::Stopwatch;
 use super::interceptors::Observed;
 use super::method_id::MethodRef;
 use super::shared::ServerInner;
-use crate::call::{Deadline, Reply, compress_early};
+use crate::call::{CallContext, Deadline, Reply, compress_early};
 use crate::codec::CompressType;
+use crate::shard::LocalArc;
+use crate::streaming::first_message::OnFirstMessage;
 use crate::{Code, Status};
 
 /// How a call ends. An error means that there is no reply: the handler has panicked, or the server has dropped it.
@@ -27,6 +29,16 @@ pub(super) struct Ending {
 }
 
 impl Ending {
+    /// Lets the stream that the handler returns record the time to its first message, if the server measures latency.
+    #[inline(never)]
+    pub(super) fn time_first_message(&self, server: &LocalArc<ServerInner>, context: &mut CallContext) {
+        let Some(begun) = self.begun.filter(|_| server.latencies.is_some()) else { return };
+        let (server, called) = (server.clone(), self.called);
+        context.extensions_mut().insert(OnFirstMessage::new(move || {
+            server.latencies.iter().for_each(|latencies| latencies.record_first_message(called, begun.elapsed()));
+        }));
+    }
+
     /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
     #[inline(always)]
     pub(super) fn finish(&self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {

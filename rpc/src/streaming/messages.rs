@@ -9,6 +9,7 @@ use prost::Message;
 use tokio::sync::mpsc;
 use ucrpc_transport::{__private::Mutex, Dispatcher};
 
+use super::first_message::OnFirstMessage;
 use super::message_batch::MessageBatch;
 use super::sender::{SenderState, StreamSender};
 use super::source::{Beside, Next, Source, SourceFn};
@@ -102,6 +103,8 @@ pub struct Streaming<T> {
     pub(super) source: Option<Arc<Mutex<Streaming<MessageBatch>>>>,
     /// Set if these are a handler's requests.
     pub(super) call: Option<CallCheck>,
+    /// Set by a server that measures latency, until the first item.
+    pub(super) on_first: Option<OnFirstMessage>,
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
@@ -135,6 +138,7 @@ impl<T> Streaming<T> {
             batches: None,
             source: None,
             call: None,
+            on_first: None,
         }
     }
 
@@ -182,7 +186,7 @@ impl<T> Streaming<T> {
     where
         T: Message,
     {
-        self.sender.iter().for_each(|sender| sender.connect(stream));
+        self.sender.iter().for_each(|sender| sender.connect(stream, self.on_first.is_some()));
     }
 
     /// Ends with [`Code::ELOGOFF`] when the server begins to stop. For messages that may go on forever, for example
@@ -248,6 +252,9 @@ impl<T> Streaming<T> {
         let item = ready!(slice.after(items.as_mut().poll_source(beside, cx)));
         if !matches!(item, Some(Ok(_))) {
             self.items = None;
+        }
+        if self.on_first.is_some() {
+            OnFirstMessage::report(&mut self.on_first, self.items.is_some());
         }
         load::with_load(load::HandlerLoad::note_message);
         Poll::Ready(item)

@@ -28,12 +28,18 @@ struct Destination<T> {
     /// A sender that outlives its call must not keep the connection open. The stream's lock survives panics.
     stream: AssertUnwindSafe<Weak<StreamCore>>,
     encode: fn(&T) -> Option<MessageBuf>,
+    /// The queue's reader must see the first message, to time it.
+    queues_first: bool,
 }
 
 impl<T: Message> SenderState<T> {
-    pub(super) fn connect(&self, stream: &Arc<StreamCore>) {
+    pub(super) fn connect(&self, stream: &Arc<StreamCore>, queues_first: bool) {
         let encode = |message: &T| (message.encoded_len() <= MAX_IN_TURN).then(|| MessageBuf::encode(message, 0));
-        _ = self.destination.set(Destination { stream: AssertUnwindSafe(Arc::downgrade(stream)), encode });
+        _ = self.destination.set(Destination {
+            stream: AssertUnwindSafe(Arc::downgrade(stream)),
+            encode,
+            queues_first,
+        });
     }
 }
 
@@ -131,6 +137,9 @@ impl<T> StreamSender<T> {
     fn send_in_turn(&mut self, message: &T) -> bool {
         let is_idle = self.messages.capacity() == self.messages.max_capacity() && !self.messages.is_closed();
         let Some(to) = self.state.destination.get().filter(|_| is_idle && self.takes_turns) else { return false };
+        if to.queues_first && self.produced.messages == 0 {
+            return false;
+        }
         to.stream.upgrade().is_some_and(|stream| stream.send_in_turn(&mut self.produced, || (to.encode)(message)))
     }
 

@@ -17,6 +17,7 @@ use std::time::Instant;
 use futures_core::Stream;
 use prost::Message;
 
+use super::first_message::OnFirstMessage;
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::call::decode::{Hold, StreamLimit, decode_streamed_request};
 use crate::call::interrupt::Interrupts;
@@ -196,8 +197,9 @@ impl ServedStream {
     pub async fn send<Out: Message>(
         self,
         context: &mut CallContext,
-        messages: Streaming<Out>,
+        mut messages: Streaming<Out>,
     ) -> Result<MessageBuf, Status> {
+        messages.on_first = context.extensions().get::<OnFirstMessage>().cloned();
         context.release_response();
         match self.carrier {
             Carrier::Brpc(mut stream) => {

@@ -30,7 +30,7 @@ pub struct Activity {
     /// How long requests waited for their dispatcher: from its last look before the one that found a request, to the start of the
     /// handler. It lacks the time in the network, and behind a full receive window.
     pub waits: Histogram,
-    /// The methods of which calls have ended, by name. `_OTHER` stands for all that no service declares.
+    /// The methods of which calls have ended or streams have begun, by name. `_OTHER` stands for all that no service declares.
     pub methods: Vec<MethodLatency>,
     /// Calls that got no handler: because of a limit, an unknown method, wrong credentials, or because the server stops.
     pub refused: ErrorCounts,
@@ -94,7 +94,7 @@ impl Activity {
         subtract(&mut self.refused, &earlier.refused);
         self.methods.retain_mut(|now| {
             earlier.method(now.service, now.method).into_iter().for_each(|then| now.subtract(then));
-            now.count() > 0
+            now.count() > 0 || now.first_messages.count() > 0
         });
         for client in &mut self.clients {
             let then = clients.get(&client.number).copied().unwrap_or_default();

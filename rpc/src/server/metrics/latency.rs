@@ -68,6 +68,7 @@ pub(crate) struct Calls {
     succeeded: Recorder,
     failed: Recorder,
     errors: Errors,
+    first_messages: Recorder,
 }
 
 impl Calls {
@@ -88,7 +89,8 @@ impl Calls {
         let succeeded = durations.count();
         self.failed.add_to(&mut durations);
         let (failed, total) = (errors.values().sum(), durations.total());
-        MethodLatency { service: self.service, method: self.method, succeeded, failed, errors, total, durations }
+        let (service, method, first_messages) = (self.service, self.method, self.first_messages.snapshot());
+        MethodLatency { service, method, succeeded, failed, errors, total, durations, first_messages }
     }
 }
 
@@ -110,6 +112,9 @@ pub struct MethodLatency {
     pub total: Duration,
     /// How long each took, from the start of its handler to its result.
     pub durations: Histogram,
+    /// For a method that is declared to return a stream: how long each call took from the start of its handler to its first message. A
+    /// stream counts here as soon as it has that message, so this includes streams that are still open.
+    pub first_messages: Histogram,
 }
 
 impl MethodLatency {
@@ -131,6 +136,7 @@ impl MethodLatency {
     /// Takes out the calls of an earlier snapshot.
     pub(in crate::server) fn subtract(&mut self, earlier: &Self) {
         self.durations.subtract(&earlier.durations);
+        self.first_messages.subtract(&earlier.first_messages);
         self.succeeded = self.succeeded.saturating_sub(earlier.succeeded);
         subtract(&mut self.errors, &earlier.errors);
         (self.failed, self.total) = (self.errors.values().sum(), self.durations.total());

@@ -47,6 +47,10 @@ impl Latencies {
         self.methods.get(called.index as usize).unwrap_or(&self.other).record(took, error);
     }
 
+    pub(in crate::server) fn record_first_message(&self, called: MethodRef, took: Duration) {
+        self.methods.get(called.index as usize).unwrap_or(&self.other).first_messages.record(took);
+    }
+
     /// The declared methods without those of a tunnel, and the `tunnelled` ones.
     fn named<'a>(&'a self, tunnelled: &'a [Arc<Calls>]) -> impl Iterator<Item = &'a Calls> {
         let declared = self.methods.iter().filter(|calls| !self.tunnelled.is_tunnel(calls.service));
@@ -62,7 +66,9 @@ impl Latencies {
     pub(in crate::server) fn used(&self) -> Vec<MethodLatency> {
         let tunnelled = self.tunnelled.methods();
         let all = self.named(&tunnelled).chain([&*self.other]);
-        by_name(all.filter(|calls| calls.succeeded.is_used() || calls.failed.is_used()))
+        by_name(
+            all.filter(|calls| calls.succeeded.is_used() || calls.failed.is_used() || calls.first_messages.is_used()),
+        )
     }
 }
 
