@@ -18,7 +18,7 @@ use ucrpc::{
     },
 };
 
-use self::{schema::Method, serialized::Serialized};
+pub(crate) use self::{schema::Method, serialized::Serialized};
 use crate::{
     Done,
     exit::{Exit, Failure, NO_UCX},
@@ -159,21 +159,6 @@ fn lines(args: &Args, method: &Method, channel: &Channel, responses: Result<Stre
         out::line(&method.response(&response.map_err(|status| failed(args, &status))?.0)?)?;
     }
     responses.response().map_or(Ok(()), |opening| finish(args, opening, |_| Ok(())))
-}
-
-/// Serializes a request from JSON. Also returns the full names of the service and the method.
-pub(crate) fn serialize(
-    proto: &[PathBuf],
-    include: &[PathBuf],
-    (service, method): (&str, &str),
-    json: &str,
-) -> Result<((String, String), Bytes), Failure> {
-    let method = Method::find(proto, include, service, method)?;
-    if method.streams() != (false, false) {
-        let text = format!("{}/{} takes or returns a stream", method.service(), method.name());
-        return Err(Failure::usage(text).hint("ucrpc call can call it once"));
-    }
-    Ok(((method.service(), method.name()), method.request(json)?.0))
 }
 
 /// The request's JSON, as `--data` gives it.

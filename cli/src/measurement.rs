@@ -8,5 +8,5 @@ mod point;
 pub(crate) use self::{
     options::{Mode, Protocol, Wait, address, dispatcher, size},
     orders::{Description, Load, Order},
-    point::{Point, json, judge},
+    point::{Point, json, judge, round},
 };

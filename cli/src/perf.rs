@@ -20,7 +20,7 @@ mod wire;
 pub(crate) use self::{
     client::{Client, run as client},
     closed::Caller,
-    open::{OpenLoop, check_rate},
+    open::{Calls, OpenLoop, check_rate},
     schedule::Schedule,
     server::{Server, run as server},
     service::{PerfClient, PerfServer, Service, StatsRequest},

@@ -1,24 +1,22 @@
 //! `ucrpc press`: load on any service at a fixed rate.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+mod calls;
+mod timing;
+
+use std::{path::PathBuf, rc::Rc, time::Duration};
 
 use bytes::Bytes;
 use measure::Usage;
 use serde::Serialize;
-use ucrpc::{
-    Channel, Dispatcher, Metadata, Status,
-    raw::{
-        call::{CallOptions, Deadline, MethodName},
-        client::{RawCall, RawCaller},
-        wire::MessageBuf,
-    },
-};
+use ucrpc::{Channel, Dispatcher, raw::call::MethodName};
 
+use self::{
+    calls::{Phase, Request, Streams},
+    timing::Figures,
+};
 use crate::{
-    Done, call,
+    Done,
+    call::{self, Method},
     exit::{Exit, Failure},
     measurement::{Point, json, judge},
     out::{self, Progress},
@@ -34,10 +32,17 @@ Examples:
   ucrpc press node7:8000 demo.Echo/Say --proto demo.proto --data '{\"text\": \"hello\"}' --rate 500
   ucrpc press tcp://node7:8000 demo.Echo/Say --raw request.bin --rate 5k --ramp 10 --json
   ucrpc press dns://echo.prod:8000 demo.Echo/Say --raw request.bin --rate 5k
+  ucrpc press node7:8000 llm.Model/Generate --proto llm.proto --data @prompt.json --rate 20 --seconds 60
   ucrpc press node7:7471 --rate 20k --seconds 30  # without a method: calls `ucrpc perf server`
 
 Latency counts from when a call was due, so a stall of the server shows in the percentiles. \"cpu s\" is the CPU time of \
 this process per 100,000 calls.
+
+If the method returns a stream, a second table has the time to the first message, which also counts from when the call was due, \
+the time between messages, and the messages per second of each stream from its first to its last. A higher percentile is always \
+worse: 99 % of the streams reach the rate under p99. --timeout then limits the wait for each message, and streams that are still \
+open that long after --seconds are cancelled. If the method takes a stream, --data has any number of JSON values, which are sent \
+without pauses.
 
 Ctrl-C prints the figures so far. Pressed again, it ends the program at once.";
 
@@ -62,6 +67,15 @@ pub(crate) struct Press {
     /// A file with the request as serialized bytes
     #[arg(long, value_name = "FILE")]
     raw: Option<PathBuf>,
+    /// Which sides of the method stream, if no --proto says so
+    #[arg(long, value_name = "SIDES", value_enum, conflicts_with = "proto")]
+    stream: Option<Streams>,
+    /// Sends this many messages on a stream of requests, repeating those that are given
+    #[arg(long, value_name = "N")]
+    requests: Option<u32>,
+    /// Cancels a stream of responses after this many messages, as a subscription needs
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    responses: Option<u32>,
     /// A file to send as an attachment with each request
     #[arg(long, value_name = "FILE")]
     attachment: Option<PathBuf>,
@@ -77,7 +91,7 @@ pub(crate) struct Press {
     /// Seconds to measure at --rate
     #[arg(long, value_name = "S", default_value = "10", value_parser = units::seconds)]
     seconds: Duration,
-    /// Calls in flight on each connection. Further calls wait, and their latency grows
+    /// Calls in flight on each connection, including open streams. Further calls wait, and their latency grows
     #[arg(long, value_name = "D", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     depth: u32,
     #[command(flatten)]
@@ -105,6 +119,8 @@ struct Summary<'a> {
     method: &'a str,
     #[serde(flatten)]
     point: &'a Point,
+    /// `null` for a method without streams.
+    stream: Option<&'a Figures>,
 }
 
 /// Calls at the rate and prints the figures.
@@ -118,23 +134,24 @@ pub(crate) fn run(args: &Press) -> Done {
     local.block_on(async {
         let channels = connect(args, &dispatcher).await?;
         let (transport, fallback_reason) = perf::describe(&channels);
-        let size = request.message.len() + request.attachment.len();
-        let call = move |index: u64| request.call(&channels[index as usize % channels.len()]);
+        let request = Rc::new(request);
         let (depth, conns) = (args.depth as usize, args.side.conns as usize);
         let open = OpenLoop { dispatcher, limit: depth * conns, grace: args.side.timeout, interrupt };
         if !args.ramp.is_zero() {
             let schedule = Schedule::ramp(args.rate, args.ramp);
-            open.run(schedule, Progress::over(args.ramp, "ramp"), call.clone()).await?;
+            open.run(schedule, Progress::over(args.ramp, "ramp"), Phase::new(&request, &channels)).await?;
         }
-        let before = Usage::own();
+        let (phase, before) = (Phase::new(&request, &channels), Usage::own());
         let schedule = Schedule::fixed(args.rate, args.seconds);
-        let tally = open.run(schedule, Progress::over(args.seconds, &name), call).await?;
-        let point = Point::new(size, tally, Usage::own().since(before), None);
+        let tally = open.run(schedule, Progress::over(args.seconds, &name), phase.clone()).await?;
+        let stream = request.streams.map(|_| phase.timings.borrow().figures(tally.elapsed));
+        let point = Point::new(request.size(), tally, Usage::own().since(before), None);
         let point = Point { depth, conns, rate: Some(args.rate), transport, fallback_reason, ..point };
         if args.json {
-            out::line(&json(&Summary { method: &name, point: &point })?)?;
+            out::line(&json(&Summary { method: &name, point: &point, stream: stream.as_ref() })?)?;
         } else {
             out::line(&format!("{}\n{}", Point::row_head(), point.row()))?;
+            stream.iter().try_for_each(|stream| out::line(&format!("\n{}", stream.text())))?;
         }
         judge(&[point])
     })
@@ -161,18 +178,6 @@ async fn connect(args: &Press, dispatcher: &Dispatcher) -> Result<Vec<Channel>, 
     Ok(channels)
 }
 
-/// The call that is made again and again.
-#[derive(Clone)]
-struct Request {
-    method: MethodName,
-    /// Bytes of the method's name, for which the message leaves room.
-    name_len: usize,
-    message: Bytes,
-    attachment: Bytes,
-    metadata: Metadata,
-    timeout: Duration,
-}
-
 /// Reads the request that the options describe, and the method's full name.
 fn request(args: &Press) -> Result<(String, Request), Failure> {
     let read = |file: &PathBuf| {
@@ -180,28 +185,40 @@ fn request(args: &Press) -> Result<(String, Request), Failure> {
             .map(Bytes::from)
             .map_err(|e| Failure::new(Exit::Usage, format!("cannot read {}: {e}", file.display())))
     };
-    let ((service, method), message) = if args.proto.is_empty() {
-        (args.method.clone(), args.raw.as_ref().map(read).transpose()?.unwrap_or_default())
+    let ((service, method), streams, messages) = if args.proto.is_empty() {
+        (args.method.clone(), args.stream, vec![args.raw.as_ref().map(read).transpose()?.unwrap_or_default()])
     } else {
-        let name = (args.method.0.as_str(), args.method.1.as_str());
-        call::serialize(&args.proto, &args.include, name, &call::data(args.data.as_deref())?)?
+        let method = Method::find(&args.proto, &args.include, &args.method.0, &args.method.1)?;
+        let json = call::data(args.data.as_deref())?;
+        let (streams, messages) = match method.streams() {
+            (false, false) => (None, vec![method.request(&json)?]),
+            (false, true) => (Some(Streams::Responses), vec![method.request(&json)?]),
+            (true, false) => (Some(Streams::Requests), method.requests(&json)?),
+            (true, true) => (Some(Streams::Both), method.requests(&json)?),
+        };
+        ((method.service(), method.name()), streams, messages.into_iter().map(|message| message.0).collect())
     };
-    let zeros = args.size.map(|size| Bytes::from(vec![0; size]));
-    let attachment = args.attachment.as_ref().map(read).transpose()?.or(zeros).unwrap_or_default();
     let name = format!("{service}/{method}");
-    let (name_len, method) = (name.len(), MethodName::new(service, method));
-    let metadata = args.caller.metadata()?;
-    Ok((name, Request { method, name_len, message, attachment, metadata, timeout: args.side.timeout }))
-}
-
-impl Request {
-    fn call(&self, channel: &Channel) -> impl Future<Output = Result<(), Status>> + use<> {
-        let mut options = CallOptions::default();
-        options.attachment = self.attachment.clone().into();
-        options.metadata = self.metadata.clone();
-        options.deadline = Deadline::after(Instant::now(), self.timeout);
-        let message = MessageBuf::copy_from_slice(&self.message, self.name_len);
-        let call = channel.call(RawCall { method: self.method.clone(), message, options });
-        async move { call.await.map(drop) }
+    for (option, count, side) in
+        [("requests", args.requests, Streams::Requests), ("responses", args.responses, Streams::Responses)]
+    {
+        if count.is_some() && streams != Some(side) && streams != Some(Streams::Both) {
+            let failure = Failure::usage(format!("--{option} needs a method whose {option} are a stream"));
+            return Err(failure.hint(format!("--proto or --stream says which sides of {name} stream")));
+        }
     }
+
+    let zeros = args.size.map(|size| Bytes::from(vec![0; size]));
+    let request = Request {
+        method: MethodName::new(service, method),
+        name_len: name.len(),
+        streams,
+        count: args.requests.filter(|_| !messages.is_empty()).unwrap_or(messages.len() as u32),
+        messages,
+        max_responses: args.responses,
+        attachment: args.attachment.as_ref().map(read).transpose()?.or(zeros).unwrap_or_default(),
+        metadata: args.caller.metadata()?,
+        timeout: args.side.timeout,
+    };
+    Ok((name, request))
 }

@@ -464,8 +464,6 @@ fn each_message_of_a_stream_is_one_line_of_json() {
     assert_eq!(run("Echo/Join", two).out()["payload"], "AQI=");
     let said = run("Echo/Chat", two);
     assert_eq!((said.code, lines(&said).lines().count()), (Some(0), 2), "{}", said.err);
-    let said = Said::of(util::run(&["press", &address, "Echo/List", "-p", proto, "--rate", "1"]));
-    said.failed(2, &["returns a stream"]);
 }
 
 #[test]

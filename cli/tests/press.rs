@@ -1,5 +1,7 @@
 //! `ucrpc press`.
 
+#[path = "press/streams.rs"]
+mod streams;
 mod util;
 
 use std::{

@@ -9,13 +9,13 @@ use super::serialized::Serialized;
 use crate::exit::{Exit, Failure};
 
 /// A method.
-pub(super) struct Method {
+pub(crate) struct Method {
     descriptor: MethodDescriptor,
 }
 
 impl Method {
     /// Finds a method. The service can be named without its package if that is unique.
-    pub(super) fn find(files: &[PathBuf], include: &[PathBuf], service: &str, method: &str) -> Result<Self, Failure> {
+    pub(crate) fn find(files: &[PathBuf], include: &[PathBuf], service: &str, method: &str) -> Result<Self, Failure> {
         let pool = compile(files, include)?;
         let service = find_service(&pool, service)?;
         let Some(descriptor) = service.methods().find(|found| found.name() == method) else {
@@ -27,27 +27,27 @@ impl Method {
     }
 
     /// The service's full name.
-    pub(super) fn service(&self) -> String {
+    pub(crate) fn service(&self) -> String {
         self.descriptor.parent_service().full_name().to_owned()
     }
 
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         self.descriptor.name().to_owned()
     }
 
     /// Whether requests and responses are streams.
-    pub(super) fn streams(&self) -> (bool, bool) {
+    pub(crate) fn streams(&self) -> (bool, bool) {
         (self.descriptor.is_client_streaming(), self.descriptor.is_server_streaming())
     }
 
     /// Converts a request from JSON.
-    pub(super) fn request(&self, json: &str) -> Result<Serialized, Failure> {
+    pub(crate) fn request(&self, json: &str) -> Result<Serialized, Failure> {
         let message = ucrpc_json::read(json.as_bytes(), &self.descriptor.input(), &[], Dialect::Tool);
         Ok(Serialized(message.map_err(|error| self.wrong(&error))?.into()))
     }
 
     /// Converts the requests of a stream: JSON values one after the other.
-    pub(super) fn requests(&self, json: &str) -> Result<Vec<Serialized>, Failure> {
+    pub(crate) fn requests(&self, json: &str) -> Result<Vec<Serialized>, Failure> {
         ucrpc_json::values(json).map(|value| self.request(value.map_err(|error| self.wrong(&error))?)).collect()
     }
 

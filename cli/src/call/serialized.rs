@@ -8,7 +8,7 @@ use prost::{
 
 /// The bytes of a message. To prost they are a message that it can neither read nor change.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Serialized(pub(super) Bytes);
+pub(crate) struct Serialized(pub(crate) Bytes);
 
 impl Message for Serialized {
     fn encode_raw(&self, buf: &mut impl BufMut) {

@@ -132,7 +132,7 @@ fn row(cells: [String; 11]) -> String {
     cells.join(" ")
 }
 
-fn round(value: f64, digits: i32) -> f64 {
+pub(crate) fn round(value: f64, digits: i32) -> f64 {
     let scale = 10_f64.powi(digits);
     (value * scale).round() / scale
 }

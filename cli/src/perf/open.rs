@@ -31,6 +31,21 @@ pub(crate) struct OpenLoop {
     pub(crate) interrupt: Interrupt,
 }
 
+/// What an [`OpenLoop`] calls.
+pub(crate) trait Calls: 'static {
+    /// Makes the call with the number `index`, which was `due` now or earlier.
+    async fn make(&self, index: u64, due: Instant) -> Result<(), Status>;
+
+    /// The grace period is over, and calls are still in flight. `unsent` says when those were due that will not be made.
+    fn on_end(&self, _unsent: impl Iterator<Item = Instant>, _now: Instant) {}
+}
+
+impl<F: Fn(u64) -> Fut + 'static, Fut: Future<Output = Result<(), Status>>> Calls for F {
+    async fn make(&self, index: u64, _: Instant) -> Result<(), Status> {
+        self(index).await
+    }
+}
+
 struct Shared<F> {
     run: Rc<Run>,
     schedule: Schedule,
@@ -45,12 +60,8 @@ struct Shared<F> {
 }
 
 impl OpenLoop {
-    /// Makes the calls of a schedule. `call` gets the number of each.
-    pub(crate) async fn run<F, Fut>(&self, schedule: Schedule, progress: Progress, call: F) -> Result<Tally, Failure>
-    where
-        F: Fn(u64) -> Fut + 'static,
-        Fut: Future<Output = Result<(), Status>> + 'static,
-    {
+    /// Makes the calls of a schedule.
+    pub(crate) async fn run(&self, schedule: Schedule, progress: Progress, call: impl Calls) -> Result<Tally, Failure> {
         if self.interrupt.came() {
             return Err(Failure::new(crate::exit::Exit::Failed, "interrupted before the measurement started"));
         }
@@ -79,15 +90,15 @@ impl OpenLoop {
     }
 
     /// Waits for the calls in flight. Late calls are still made within the grace period.
-    async fn finish<F>(&self, shared: &Shared<F>) {
+    async fn finish(&self, shared: &Shared<impl Calls>) {
         let last = Instant::now() + self.grace;
         while shared.in_flight.get() > 0 {
             let now = Instant::now();
             if !shared.over.get() && (now >= last || shared.run.is_broken() || self.interrupt.came()) {
                 shared.over.set(true);
-                for index in shared.made.get()..shared.due.get() {
-                    shared.run.unsent(shared.due_at(index), now);
-                }
+                let unsent = (shared.made.get()..shared.due.get()).map(|index| shared.due_at(index));
+                unsent.clone().for_each(|due| shared.run.unsent(due, now));
+                shared.call.on_end(unsent, now);
             }
             self.dispatcher.sleep_until(now + Duration::from_millis(1)).await;
         }
@@ -132,16 +143,12 @@ impl<F> Shared<F> {
 }
 
 /// Makes calls one after the other as long as any is due.
-async fn make_calls<F, Fut>(shared: Rc<Shared<F>>)
-where
-    F: Fn(u64) -> Fut,
-    Fut: Future<Output = Result<(), Status>>,
-{
+async fn make_calls(shared: Rc<Shared<impl Calls>>) {
     while shared.made.get() < shared.due.get() && !shared.over.get() && !shared.run.is_broken() {
         let index = shared.made.get();
         shared.made.set(index + 1);
         let due = shared.due_at(index);
-        let result = (shared.call)(index).await;
+        let result = shared.call.make(index, due).await;
         let now = Instant::now();
         match result {
             Ok(()) => shared.run.done(due, now),

@@ -265,7 +265,7 @@ impl Session {
             grace: self.timeout,
             interrupt: self.interrupt.clone(),
         };
-        let call = move |index| {
+        let call = move |index: u64| {
             let caller = callers[index as usize % callers.len()].clone();
             async move { caller.call().await }
         };
