@@ -68,7 +68,7 @@ fn outages(subnets: &[u8], channels: usize, handshake_ms: u64, runs: u64) -> imp
 
 #[test]
 fn one_channel_returns_within_three_seconds() {
-    for (outage, Outcome { delay, .. }) in outages(&[0], 1, 250, 500) {
+    for (outage, Outcome { delay, .. }) in outages(&[0], 1, 250, 500).chain(outages(&[0, 1, 2, 3], 1, 250, 40)) {
         assert!(delay <= Duration::from_secs(3), "{delay:?} after {outage:?}");
     }
 }
@@ -81,10 +81,11 @@ fn a_hundred_channels_take_a_second_more_and_share_their_proofs() {
     }
 }
 
+/// In one subnet, only an attempt tells which ports share a switch.
 #[test]
 fn unconnected_ports_cost_one_attempt() {
     for channels in [1, 5] {
-        for (outage, Outcome { delay, .. }) in outages(&[0, 1, 2, 3], channels, 250, 40) {
+        for (outage, Outcome { delay, .. }) in outages(&[0; 4], channels, 250, 15) {
             assert!(delay <= Duration::from_secs(6), "{delay:?} after {outage:?} with {channels} channels");
         }
     }
