@@ -5,7 +5,7 @@ mod family;
 mod process;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     panic::{AssertUnwindSafe, catch_unwind},
     time::{Duration, Instant},
 };
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prometheus::proto::MetricType::{COUNTER, GAUGE, HISTOGRAM};
 use ucrpc_rpc::{
     Channel, Code,
+    client::ServerState,
     server::{Activity, Monitor, ServerStats},
 };
 use ucrpc_transport::__private::Mutex;
@@ -104,19 +105,29 @@ fn of_channels(channels: &[(String, Channel)]) -> impl Iterator<Item = Family> {
     for (channel_name, channel) in channels {
         let help = "Whether the latest look for servers gave no list that the channel could take.";
         let stats = channel.stats();
-        for (name, help, value) in
-            stats.named().chain([("list_failing", help, channel.resolve_error().is_some().into())])
-        {
+        let gauges = [
+            ("list_failing", help, channel.resolve_error().is_some().into()),
+            ("servers_down", "Servers to which the channel cannot open a connection.", servers_down(channel)),
+        ];
+        for (name, help, value) in stats.named().chain(gauges) {
             *all.entry((name, help)).or_default().entry(channel_name.clone()).or_default() += value;
         }
     }
     all.into_iter().map(|((name, help), values)| {
         let family = match name {
-            "in_flight" | "list_failing" => family(&format!("channel_{name}"), help, GAUGE),
+            "in_flight" | "list_failing" | "servers_down" => family(&format!("channel_{name}"), help, GAUGE),
             _ => field("channel", name, help),
         };
         family.with(values.into_iter().map(|(channel, value)| (vec![("channel", channel)], value)))
     })
+}
+
+/// Counts each address once, and only if none of its connections is open.
+fn servers_down(channel: &Channel) -> u64 {
+    let health = channel.health();
+    let addresses =
+        |state| -> HashSet<_> { health.iter().filter(|it| it.state == state).map(|it| &it.address).collect() };
+    addresses(ServerState::Down).difference(&addresses(ServerState::Open)).count() as u64
 }
 
 /// Adds the responses that the transport holds. That takes a look at each connection, which is too slow for [`Monitor::stats`].

@@ -37,6 +37,8 @@ fn the_servers_of_a_channel_are_shown_with_their_reasons() {
     assert!(page.contains("store: 1 of 2 connections are open.") && good[7].ends_with(" us"), "{page}");
     assert_eq!([good[2], good[5], good[6], good[8], good[11]], ["open", "yes", "3", "2", "near: in this process"]);
     assert!(bad[2] == "down" && bad[11].contains("refused"), "{page}");
+    let metrics = get(&server, "/metrics");
+    assert!(metrics.lines().any(|line| line == r#"ucrpc_channel_servers_down{channel="store"} 1"#), "{metrics}");
     let html = ask(&server, "GET /servers HTTP/1.0\r\nHost: localhost\r\nAccept: text/html\r\n\r\n");
     assert!(html.contains("&lt;b") && !html.contains("<b>"), "{html}");
 }

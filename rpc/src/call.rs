@@ -35,6 +35,7 @@ pub(crate) use encode::{
 pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
+pub(crate) use inherit::{inherited_request_id, swap_request_id};
 pub(crate) use list::{ResponseMemory, SharedList};
 pub use loan::RecvLoan;
 pub use metadata::{Metadata, MetadataError};

@@ -5,7 +5,8 @@
 //! - [`Server`] serves calls, and [`Channel`] makes them. [`cluster`] finds servers and balances calls between them.
 //! - [`Status`] and [`Code`] say why a call failed. [`call`] has everything that travels with a message.
 //! - [`streaming`] has streams of messages and streams of bytes.
-//! - Gateways and proxies handle serialized messages: they implement [`Service`], and call through
+//! - [`Relay`] and [`Channel::relay`] pass calls on to other servers without decoding them.
+//! - Programs without generated code handle serialized messages: they implement [`Service`], and call through
 //!   [`RawCaller`](client::RawCaller). For streams, they use [`RawMessage`](call::RawMessage) as their message type.
 //! - [`Protocol`] adds another protocol to a server's ports.
 
@@ -55,7 +56,7 @@ mod tunnel;
 pub mod wire;
 
 pub use call::{CallContext, Deadline, Metadata, Response};
-pub use client::{Channel, ConnectionType};
+pub use client::{Channel, ConnectionType, Relay};
 pub use file::{FileRange, FileTarget};
 #[cfg(feature = "tower")]
 pub use layer::tower;

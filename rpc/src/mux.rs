@@ -23,6 +23,7 @@ mod pushed;
 mod reading;
 pub(crate) mod received;
 mod receiving;
+mod relayed;
 mod state;
 mod window;
 mod window_ends;
@@ -34,7 +35,7 @@ pub(crate) use self::calls::Offered;
 pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, Streams};
 pub(crate) use self::flow::{Produced, UnsentBytes};
 pub use self::framer::PrpcFramer;
-pub(crate) use self::host::{Accepted, Opening, StreamHost};
+pub(crate) use self::host::{Accepted, NEEDS_STREAM, Opening, StreamHost};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
     PROBE_ID, connection_config, decode_frame, decode_head, split_attached, split_payload, too_large, transport_name,

@@ -1,6 +1,6 @@
 //! The server's side of a call: services whose methods take and return serialized messages.
 //!
-//! Generated code implements [`Service`]. Gateways and proxies implement it by hand.
+//! Generated code implements [`Service`]. A gateway uses [`Relay`](crate::Relay), or implements it by hand.
 
 use std::pin::Pin;
 use std::sync::Arc;

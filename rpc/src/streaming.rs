@@ -56,6 +56,7 @@ pub(crate) mod first_message;
 pub(crate) mod message_batch;
 pub(crate) mod messages;
 pub(crate) mod piped;
+pub(crate) mod relayed;
 mod sender;
 mod serve;
 mod source;

@@ -23,6 +23,7 @@ mod limits;
 mod loans;
 mod raw;
 mod recorded;
+mod relay;
 mod resilience;
 mod restarts;
 mod server;
@@ -70,7 +71,9 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[around::TIMERS, streaming::TIMERS, windows::GENERATED], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
     (&[files::SHARES], |at| ["tcp", "shm"].contains(&at.name)),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
-    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, loans::OVER_TLS], |at| at.name == "tcp"),
+    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, relay::OVER_HTTP, loans::OVER_TLS], |at| {
+        at.name == "tcp"
+    }),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
     (&[stress::ON_SOCKETS, whole::ON_SOCKETS], |at| ["tcp", "unix"].contains(&at.transport)),
     (&[resilience::ON_AUTO], |at| at.transports().len() > 1),
@@ -99,6 +102,9 @@ const EVERYWHERE: &[&[Case]] = &[
     whole::CASES,
     limits::CASES,
     raw::CASES,
+    relay::CASES,
+    relay::byte_streams::CASES,
+    relay::servers::CASES,
     loans::CASES,
     embedded::CASES,
 ];

@@ -1,6 +1,7 @@
 //! What a call inherits from the call whose handler makes it.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 
 use super::Deadline;
 use crate::wire::RequestMeta;
@@ -29,6 +30,9 @@ impl Trace {
 }
 
 /// Deadline, log id and trace that nested calls inherit. A nested call never outlives the call that it serves.
+///
+/// The calls that a handler makes itself also inherit its request id. A task that it spawns passes that on with
+/// [`Call::request_id`](crate::client::Call::request_id).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Inherited {
     /// The latest deadline a nested call may have.
@@ -44,8 +48,28 @@ type Ids = (Option<i64>, Option<Trace>);
 thread_local! {
     static DEADLINE: Cell<Deadline> = const { Cell::new(Deadline::NEVER) };
     static IDS: Cell<Ids> = const { Cell::new((None, None)) };
-    /// One of them is set. Most calls have neither, and need not copy any.
-    static HAS_IDS: Cell<bool> = const { Cell::new(false) };
+    static REQUEST_ID: RefCell<Option<Arc<str>>> = const { RefCell::new(None) };
+    /// Which of `IDS` and `REQUEST_ID` are set. Most calls have neither, and learn that with one comparison.
+    static PRESENT: Cell<u8> = const { Cell::new(0) };
+}
+
+const HAS_IDS: u8 = 1;
+const HAS_REQUEST_ID: u8 = 2;
+
+fn mark(flag: u8, is_present: bool) {
+    PRESENT.set(if is_present { PRESENT.get() | flag } else { PRESENT.get() & !flag });
+}
+
+/// Exchanges `id` with the request id that the calls of this thread inherit.
+pub(crate) fn swap_request_id(id: &mut Option<Arc<str>>) {
+    mark(HAS_REQUEST_ID, id.is_some());
+    REQUEST_ID.with_borrow_mut(|current| std::mem::swap(current, id));
+}
+
+/// The request id that calls inherit which start on this thread now.
+#[inline]
+pub(crate) fn inherited_request_id() -> Option<Arc<str>> {
+    if PRESENT.get() & HAS_REQUEST_ID == 0 { None } else { REQUEST_ID.with_borrow(Clone::clone) }
 }
 
 impl Inherited {
@@ -62,7 +86,7 @@ impl Inherited {
     /// Returns true if calls that start on this thread now inherit anything.
     #[inline]
     pub(crate) fn exists() -> bool {
-        DEADLINE.get().instant().is_some() || HAS_IDS.get()
+        DEADLINE.get().instant().is_some() || PRESENT.get() != 0
     }
 
     /// Runs `f` with `self` as [`Self::current`] on this thread, and restores the former value, also after a panic.
@@ -86,7 +110,7 @@ impl Inherited {
         }
         let former = DEADLINE.try_with(|deadline| deadline.replace(self.deadline)).unwrap_or(Deadline::NEVER);
         let mut restore = Restore(former, None);
-        if self.log_id.is_some() || self.trace.is_some() || HAS_IDS.get() {
+        if self.log_id.is_some() || self.trace.is_some() || PRESENT.get() & HAS_IDS != 0 {
             swap_ids(restore.1.insert((self.log_id, self.trace)));
         }
         f()
@@ -94,6 +118,6 @@ impl Inherited {
 }
 
 fn swap_ids(ids: &mut Ids) {
-    HAS_IDS.set(*ids != (None, None));
+    mark(HAS_IDS, *ids != (None, None));
     *ids = IDS.replace(*ids);
 }

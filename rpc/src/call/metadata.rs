@@ -80,6 +80,16 @@ impl Metadata {
         self.0.iter().map(|(key, value)| (key, value))
     }
 
+    /// A copy that lacks the entries whose key `is_unwanted`.
+    pub(crate) fn without(&self, is_unwanted: impl Fn(&[u8]) -> bool) -> Self {
+        Self(self.0.iter().filter(|entry| !is_unwanted(&entry.0)).cloned().collect())
+    }
+
+    /// Adds all entries of `other`, and keeps those with the same keys.
+    pub(crate) fn extend(&mut self, other: Self) {
+        self.0.extend(other.0);
+    }
+
     /// The number of entries.
     pub fn len(&self) -> usize {
         self.0.len()

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::thread::LocalKey;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{__private::free_list::FreeList, RecvBuf};
+use ucrpc_transport::{__private::free_list::FreeList, Address, RecvBuf};
 
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};
+use crate::Status;
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings, UserFields};
 
@@ -66,11 +67,20 @@ pub struct RareOptions {
 }
 
 /// Which servers of a cluster may take a call.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct RoutingHint {
     pub(crate) among: Among,
     /// The call's place on a ring.
     pub(crate) code: Option<u32>,
+    /// The address that the caller has chosen, or why that is none. It goes before `among`.
+    pub(crate) server: Option<Arc<Result<Address, Status>>>,
+}
+
+impl RoutingHint {
+    /// Returns true if only one server may take the call.
+    pub(crate) fn is_addressed(&self) -> bool {
+        self.server.is_some() || matches!(self.among, Among::Server(_))
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -141,6 +151,7 @@ impl CallOptions {
                 attachment: self.attachment.clone(),
                 request_id: self.request_id.clone(),
                 stream: self.stream.clone(),
+                routing: self.routing.clone(),
                 receive_into: None,
                 receive_into_list: None,
                 opener: self.opener.clone(),
@@ -198,7 +209,7 @@ impl StaticDefault for RareOptions {
             hedge_after: None,
             idle_timeout: None,
             max_attempts: None,
-            routing: RoutingHint { among: Among::All, code: None },
+            routing: RoutingHint { among: Among::All, code: None, server: None },
             receive_into_list: None,
             opener: None,
         };

@@ -111,7 +111,7 @@ pub struct CallStats {
     /// The transport that carried the response: `tcp`, `shared memory`, `ucx`, `unix` or `mem`.
     pub transport: &'static str,
     /// In a cluster, the address of the server that answered the last attempt. `None` on a channel to one address, whose calls so
-    /// write to no shared counter.
+    /// write to no shared counter. [`Status::server`](crate::Status::server) knows the server of an error on every channel.
     pub server: Option<Arc<str>>,
 }
 

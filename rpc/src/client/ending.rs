@@ -65,6 +65,11 @@ impl CallEnd {
         self.attempt = Some(attempt);
     }
 
+    /// The address of the stream's server, until the stream has been counted.
+    pub(super) fn server(&self) -> Option<Arc<str>> {
+        Some(self.attempt.as_ref()?.server.clone())
+    }
+
     /// Says that the client streams, so that the server's latency is the time to the opening.
     pub(super) fn note_client_streams(&mut self) {
         self.attempt.iter_mut().for_each(StreamAttempt::report_latency);

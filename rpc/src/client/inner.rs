@@ -150,7 +150,7 @@ impl ChannelInner {
             channel: Arc::downgrade(self) as Weak<dyn Redial>,
             sender: connection.sender(),
             transport: transport_name(connection.transport()),
-            server: self.endpoints.is_some().then(|| on.endpoint.address.to_string().into()),
+            server: self.endpoints.is_some().then(|| on.name.clone()),
             dispatcher: connection.dispatcher(),
             calls: Default::default(),
             limits: streams.limits,

@@ -65,7 +65,7 @@ impl Future for OpenStream {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (response, stream, mut end) = ready!(self.poll_open(cx))?;
         end.note_client_streams();
-        Poll::Ready(Ok((response, stream.on_end(move |result| end.report(result)))))
+        Poll::Ready(Ok((response, stream.on_end(end.server(), move |result| end.report(result)))))
     }
 }
 
@@ -116,6 +116,6 @@ impl<Req: Message, Resp: Message + Default> Call<Channel, Req, Resp> {
         let (raw, stream, mut end) = std::future::poll_fn(move |cx| opening.poll_open(cx)).await?;
         end.note_client_streams();
         let response = decode_response(raw).inspect_err(|status| end.report(Err(status)))?;
-        Ok((response, stream.on_end(move |result| end.report(result))))
+        Ok((response, stream.on_end(end.server(), move |result| end.report(result))))
     }
 }

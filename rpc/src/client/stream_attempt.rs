@@ -12,6 +12,7 @@ use crate::{Code, Origin, Status};
 pub(super) struct StreamAttempt {
     /// Weak, because a subchannel holds its newest connection, which need not be the stream's.
     subchannel: Weak<Subchannel>,
+    pub(super) server: Arc<str>,
     /// `None` outside a cluster.
     load: Option<Arc<Load>>,
     began: Instant,
@@ -33,6 +34,7 @@ impl StreamAttempt {
         let counted = picked.is_timed.take().zip(subchannel.membership.as_ref());
         Self {
             subchannel: Arc::downgrade(subchannel),
+            server: subchannel.name.clone(),
             is_probe: counted.is_some_and(|(is_timed, member)| member.load.open_stream(is_timed)),
             load: counted.map(|(_, member)| member.load.clone()),
             began,

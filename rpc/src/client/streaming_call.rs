@@ -118,13 +118,16 @@ pub(crate) struct Opened {
 impl Opened {
     /// Starts a call. The future is ready when its stream is open.
     pub(crate) fn open(channel: Channel, call: RawCall, kind: StreamKind) -> StreamingCall<Self> {
+        let config = channel.inner.streaming.typed().of_kind(kind);
+        Self::open_as(channel, call, Opens { config, is_upload: kind == StreamKind::Requests, is_byte_stream: false })
+    }
+
+    pub(super) fn open_as(channel: Channel, call: RawCall, opens: Opens) -> StreamingCall<Self> {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
         let idle_timeout = call.options.idle_timeout.or(channel.inner.idle_timeout);
         let idle = idle_timeout.map(|timeout| IdleTimer::new(timeout).with_clock(channel.inner.paused.as_ref()));
-        let config = channel.inner.streaming.typed().of_kind(kind);
-        let opens = Opens { config, is_upload: kind == StreamKind::Requests, is_byte_stream: false };
         let mut call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;
@@ -133,6 +136,10 @@ impl Opened {
             let replies = Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused, idle };
             Ok(Self { response, replies, writer, end })
         })
+    }
+
+    pub(super) fn stream(&self) -> &Arc<StreamCore> {
+        self.writer.stream()
     }
 
     /// Continues a call in which the server streams.
@@ -152,6 +159,7 @@ impl Opened {
         let Self { response, replies, writer, mut end } = self;
         end.note_client_streams();
         let result = Self::send_and_wait(response, replies, writer, requests, &mut end).await.and_then(decode);
+        let result = result.map_err(|status| status.at(end.server()));
         end.report(result.as_ref().map(drop));
         result
     }
@@ -205,17 +213,26 @@ impl Opened {
         Req: Message + 'static,
         T: Message + Default + 'static,
     {
-        let Self { response, replies, writer, mut end } = self;
-        end.note_client_streams();
-        let dispatcher = writer.stream().dispatcher().clone();
-        let sending = send_requests(writer, requests);
-        let sending = async move { drop(sending.await) };
+        let dispatcher = self.stream().dispatcher().clone();
+        let (sending, replies) = self.split(requests);
         // The producer may use tokio if the caller does.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(sending)),
             Err(_) => dispatcher.spawn_task(move || sending),
         }
-        replies.decode(response, end)
+        replies
+    }
+
+    /// Like [`Self::exchange`], but the caller polls the future that sends the requests.
+    pub(super) fn split<Req, T>(self, requests: Streaming<Req>) -> (impl Future<Output = ()>, Streaming<T>)
+    where
+        Req: Message + 'static,
+        T: Message + Default + 'static,
+    {
+        let Self { response, replies, writer, mut end } = self;
+        end.note_client_streams();
+        let sending = send_requests(writer, requests);
+        (async move { drop(sending.await) }, replies.decode(response, end))
     }
 }
 
@@ -278,7 +295,7 @@ impl Replies {
     fn poll_idle(&mut self, end: &mut CallEnd, cx: &mut Context<'_>) -> Poll<Status> {
         end.note_wait();
         let (Some(idle), stream) = (&mut self.idle, self.reader.stream()) else { return Poll::Pending };
-        let status = ready!(idle.poll(stream.dispatcher(), cx));
+        let status = ready!(idle.poll(stream.dispatcher(), cx)).at(end.server());
         end.blame_server();
         stream.suspect_sides();
         stream.reset();
@@ -289,6 +306,7 @@ impl Replies {
         let batches = BatchControl::of(self.reader.stream());
         let replies = Streaming::attaching(move |beside, cx| {
             let next = match self.poll_next(&mut beside.attachment, cx) {
+                Poll::Ready(Some(Err(status))) => Some(Err(status.at(end.server()))),
                 Poll::Ready(next) => next,
                 Poll::Pending => Some(Err(ready!(self.poll_idle(&mut end, cx)))),
             };

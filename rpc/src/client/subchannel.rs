@@ -159,6 +159,8 @@ impl Core {
 
 pub(crate) struct Subchannel {
     pub(crate) endpoint: Endpoint,
+    /// The address as text, for statistics and errors.
+    pub(crate) name: Arc<str>,
     /// Its place among the server's subchannels.
     pub(crate) number: u32,
     core: CachePadded<Mutex<Core>>,
@@ -218,6 +220,7 @@ impl Subchannel {
             first_waiting_stream: 0,
         };
         Arc::new(Self {
+            name: endpoint.address.to_string().into(),
             endpoint,
             number,
             core: Mutex::new(core).into(),

@@ -82,6 +82,11 @@ impl StreamCore {
     /// The peer has closed the stream first. A Close with a receipt gets one back.
     #[inline(never)]
     pub(super) fn on_close(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, close: &StreamFrameMeta) {
+        if let Some(receipt) = close.consumed_size.filter(|_| state.wire.config().is_relayed) {
+            state.delivery = Delivery::Relayed(receipt);
+            state.finish_receiving(StreamEnd::Closed);
+            return wake(state);
+        }
         if let Some(answer) = state.wire.close_frame().filter(|_| close.consumed_size.is_some()) {
             state.delivery = Delivery::Known(state.check_receipt(close));
             let answer = state.with_receipt(answer);
@@ -116,7 +121,7 @@ impl StreamCore {
         match (&state.delivery, &state.end) {
             (Delivery::Known(result), _) => Poll::Ready(result.clone()),
             (Delivery::Unknown, Some(StreamEnd::Broken(status))) => Poll::Ready(Err(status.clone())),
-            (Delivery::Unknown, _) => Poll::Ready(Err(unconfirmed())),
+            (Delivery::Unknown | Delivery::Relayed(_), _) => Poll::Ready(Err(unconfirmed())),
             (Delivery::Awaited, _) => {
                 state.writer = Some(cx.waker().clone());
                 Poll::Pending

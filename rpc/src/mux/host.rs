@@ -11,6 +11,9 @@ use crate::wire::stream::{INVALID_STREAM_ID, StreamConfig};
 use crate::wire::{MessageBuf, StreamSettings};
 use crate::{Code, Status};
 
+/// The error text for an ordinary call of a method that is declared with `stream`.
+pub(crate) const NEEDS_STREAM: &str = "this method needs a stream, and the call offers none";
+
 /// The connection that a call came on. It carries the streams that the handler accepts.
 pub(crate) struct StreamHost {
     pub(crate) streams: Arc<Streams>,
@@ -117,7 +120,7 @@ impl CallContext {
         &mut self,
         message: fn() -> MessageBuf,
     ) -> Result<(Arc<StreamCore>, Opening), Status> {
-        let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
+        let none = || Status::new(Code::EREQUEST, NEEDS_STREAM);
         let host = self.carrier::<StreamHost>().ok_or_else(none)?;
         let (config, offered) = (host.streams.config.typed(), host.offered.clone());
         let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;

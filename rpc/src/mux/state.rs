@@ -41,6 +41,8 @@ pub(super) enum Delivery {
     /// This side has closed the stream, and the peer will answer.
     Awaited,
     Known(Result<(), Status>),
+    /// The peer has closed a [relayed](super::relayed) stream, and has received this many messages.
+    Relayed(i64),
 }
 
 /// What this side may still add to the stream's outbox.

@@ -27,6 +27,7 @@ use crate::codec::CompressType;
 use crate::service::{MethodDescriptor, Service};
 use crate::shard::LocalArc;
 use crate::streaming::{Failure, Outflow, Piped, Streaming};
+use crate::wire::StreamKind;
 use crate::{Code, Status};
 
 /// Makes the calls that one connection of a [`Protocol`](crate::Protocol) carries. Clones are cheap.
@@ -238,7 +239,9 @@ impl NewCall {
     /// For a method that is declared with `stream`: gives it the client's messages, if it takes a stream, and returns
     /// its own. If it returns a stream, the message of its reply means nothing.
     pub fn stream(&mut self, requests: Option<Streaming<Bytes>>) -> Outflow {
-        let (piped, outflow, failure) = Piped::new(requests);
+        let server_streams = self.descriptor().is_none_or(|method| method.server_streaming);
+        let kind = StreamKind::of_method(requests.is_some(), server_streams);
+        let (piped, outflow, failure) = Piped::new(requests, kind);
         self.failure = Some(failure);
         self.context.set_carrier(Some(piped));
         outflow

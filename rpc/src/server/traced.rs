@@ -1,6 +1,7 @@
-//! Runs a handler inside a `tracing` span, and inside its caller's W3C trace context.
+//! Runs a handler inside a `tracing` span, and with its caller's W3C trace context and request id.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::field::Empty;
@@ -8,7 +9,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::{Level, Span};
 use ucrpc_transport::__private::attempt;
 
-use crate::call::{CallContext, Reply, TraceContext};
+use crate::call::{CallContext, Reply, TraceContext, swap_request_id};
 use crate::service::{MethodId, ReplyFuture, Service};
 
 /// What a handler gets. The steps of a call only borrow it until one takes it, because owning it would cost a copy in each.
@@ -23,10 +24,10 @@ pub(super) fn is_on(info_spans: bool) -> bool {
     LevelFilter::current() >= if info_spans { Level::INFO } else { Level::DEBUG }
 }
 
-/// [`Service::call`]. Without a span and without a trace, it adds two comparisons.
+/// [`Service::call`]. Without a span, a trace or a request id, it adds two comparisons.
 #[inline(always)]
 pub(super) fn call(service: &dyn Service, id: MethodId, input: &mut Input, info_spans: bool) -> ReplyFuture {
-    if is_on(info_spans) || input.as_ref().is_some_and(|(context, _)| context.trace().is_some()) {
+    if is_on(info_spans) || input.as_ref().is_some_and(|(context, _)| context.is_identified()) {
         return call_in_scope(service, id, input, info_spans);
     }
     let (context, message) = input.take().expect("a call starts once");
@@ -36,9 +37,10 @@ pub(super) fn call(service: &dyn Service, id: MethodId, input: &mut Input, info_
 #[inline(never)]
 fn call_in_scope(service: &dyn Service, id: MethodId, input: &mut Input, info_spans: bool) -> ReplyFuture {
     let (context, message) = input.take().expect("a call starts once");
-    let mut scope = Scope { span: Span::none(), trace: TraceContext::of(context.metadata()) };
+    let (trace, request_id) = (TraceContext::of(context.metadata()), context.shared_request_id());
+    let mut scope = Scope { span: Span::none(), trace, request_id };
     attempt(|| scope.span = span_of(&context, info_spans || context.trace().is_some()));
-    if scope.span.is_disabled() && scope.trace.is_none() {
+    if scope.span.is_disabled() && scope.trace.is_none() && scope.request_id.is_none() {
         return service.call(id, context, message);
     }
     let mut handler = scope.enter(|| service.call(id, context, message));
@@ -86,19 +88,26 @@ fn short(text: &str) -> &str {
 struct Scope {
     span: Span,
     trace: Option<TraceContext>,
+    request_id: Option<Arc<str>>,
 }
 
 impl Scope {
+    /// Exchanges what nested calls inherit from this scope with the values of this thread.
+    fn swap(&mut self) {
+        TraceContext::swap(&mut self.trace);
+        swap_request_id(&mut self.request_id);
+    }
+
     fn enter<R>(&mut self, step: impl FnOnce() -> R) -> R {
         struct Entered<'a>(&'a mut Scope);
         impl Drop for Entered<'_> {
             fn drop(&mut self) {
-                TraceContext::swap(&mut self.0.trace);
+                self.0.swap();
                 attempt(|| _ = self.0.span.with_subscriber(|(id, subscriber)| subscriber.exit(id)));
             }
         }
         attempt(|| _ = self.span.with_subscriber(|(id, subscriber)| subscriber.enter(id)));
-        TraceContext::swap(&mut self.trace);
+        self.swap();
         let _entered = Entered(self);
         step()
     }

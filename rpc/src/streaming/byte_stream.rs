@@ -112,7 +112,7 @@ impl StreamReader {
         };
         let end = ready!(self.or_deadlock(ended, cx));
         self.over = true;
-        let result = result_of(&self.owner.0, end);
+        let result = result_of(&self.owner.0, end).map_err(|why| EndWatcher::locate(self.watcher.as_deref(), why));
         if let Some(watcher) = &self.watcher {
             watcher.report(result.as_ref().copied());
         }
@@ -207,7 +207,7 @@ impl StreamWriter {
             Poll::Pending if nested::parks_thread(cx) && stream.dispatcher().is_current() => {
                 Poll::Ready(Err(nested::deadlock()))
             }
-            delivery => delivery,
+            delivery => delivery.map_err(|why| EndWatcher::locate(self.watcher.as_deref(), why)),
         })
         .await
     }
@@ -224,7 +224,7 @@ impl StreamWriter {
                 return Poll::Ready(Err(nested::deadlock()));
             }
         }
-        written
+        written.map_err(|why| EndWatcher::locate(self.watcher.as_deref(), why))
     }
 }
 
@@ -318,8 +318,13 @@ impl ByteStream {
     }
 
     /// Calls `report` once with the stream's end. If both halves are dropped while the stream is open, `report` is only dropped.
-    pub(crate) fn on_end(mut self, report: impl FnOnce(Result<(), &Status>) + Send + 'static) -> Self {
-        let watcher = Arc::new(EndWatcher::new(self.reader.stream().clone(), Box::new(report)));
+    /// The stream's errors name `server`.
+    pub(crate) fn on_end(
+        mut self,
+        server: Option<Arc<str>>,
+        report: impl FnOnce(Result<(), &Status>) + Send + 'static,
+    ) -> Self {
+        let watcher = Arc::new(EndWatcher::new(self.reader.stream().clone(), server, Box::new(report)));
         (self.reader.watcher, self.writer.watcher) = (Some(watcher.clone()), Some(watcher));
         self
     }

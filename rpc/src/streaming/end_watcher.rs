@@ -13,12 +13,20 @@ type Report = Box<dyn FnOnce(Result<(), &Status>) + Send>;
 /// If the stream is still open then, the report is dropped without being called.
 pub(super) struct EndWatcher {
     stream: Arc<StreamCore>,
+    /// The address that the stream's errors name.
+    server: Option<Arc<str>>,
     report: Mutex<Option<Report>>,
 }
 
 impl EndWatcher {
-    pub(super) fn new(stream: Arc<StreamCore>, report: Report) -> Self {
-        Self { stream, report: Mutex::new(Some(report)) }
+    pub(super) fn new(stream: Arc<StreamCore>, server: Option<Arc<str>>, report: Report) -> Self {
+        Self { stream, server, report: Mutex::new(Some(report)) }
+    }
+
+    /// Adds the server to an error of the stream that `this` watches, if any.
+    #[cold]
+    pub(super) fn locate(this: Option<&Self>, status: Status) -> Status {
+        status.at(this.and_then(|this| this.server.clone()))
     }
 
     pub(super) fn report(&self, result: Result<(), &Status>) {
@@ -34,7 +42,8 @@ impl Drop for EndWatcher {
     fn drop(&mut self) {
         let end = self.stream.lock().end.clone();
         if let Some(end) = end {
-            self.report(result_of(&self.stream, end).as_ref().copied());
+            let result = result_of(&self.stream, end).map_err(|status| status.at(self.server.take()));
+            self.report(result.as_ref().copied());
         }
     }
 }

@@ -15,7 +15,7 @@ use super::Streaming;
 use super::message_batch::MessageBatch;
 use crate::Status;
 use crate::call::ResponseParts;
-use crate::wire::MessageBuf;
+use crate::wire::{MessageBuf, StreamKind};
 
 /// What a handler that returns a stream sends before its call ends.
 #[derive(Debug)]
@@ -99,14 +99,15 @@ pub(crate) struct Piped {
     /// The lock keeps the context `Sync`.
     requests: Mutex<Option<Streaming<Bytes>>>,
     out: mpsc::Sender<Outgoing>,
+    pub(crate) kind: StreamKind,
 }
 
 impl Piped {
-    pub(crate) fn new(requests: Option<Streaming<Bytes>>) -> (Self, Outflow, Failure) {
+    pub(crate) fn new(requests: Option<Streaming<Bytes>>, kind: StreamKind) -> (Self, Outflow, Failure) {
         let (out, sent) = mpsc::channel(1);
         let (signal, failure) = oneshot::channel();
         let outflow = Outflow { sent, call: Call::Running(failure) };
-        (Self { requests: Mutex::new(requests), out }, outflow, Failure(signal))
+        (Self { requests: Mutex::new(requests), out, kind }, outflow, Failure(signal))
     }
 
     pub(super) fn take_requests(&mut self) -> Option<Streaming<Bytes>> {

@@ -107,8 +107,16 @@ impl Snapshot {
         }
     }
 
-    fn endpoint(&self, id: u32) -> Option<&EndpointSnapshot> {
-        self.places.get(&id).map(|place| &self.whole.listed[*place])
+    /// The server of a call that [is addressed](RoutingHint::is_addressed). Of several with its address, an open one comes first.
+    fn addressed(&self, routing: &RoutingHint) -> Option<&EndpointSnapshot> {
+        match (routing.server.as_deref(), routing.among) {
+            (Some(Ok(address)), _) => {
+                let there = self.whole.listed.iter().filter(|server| server.shared.entry.is_at(address));
+                there.min_by_key(|server| !server.is_open())
+            }
+            (None, Among::Server(id)) => self.places.get(&id).map(|place| &self.whole.listed[*place]),
+            _ => None,
+        }
     }
 }
 
@@ -175,14 +183,14 @@ impl EndpointSet {
     #[cold]
     pub(crate) fn has_running_server(&self, routing: &RoutingHint) -> bool {
         let runs = |server: &EndpointSnapshot| server.is_open() && !server.subchannels().is_paused();
-        !matches!(routing.among, Among::Server(_))
-            && self.snapshot().view(routing.among).is_some_and(|view| view.listed.iter().any(runs))
+        !routing.is_addressed() && self.snapshot().view(routing.among).is_some_and(|view| view.listed.iter().any(runs))
     }
 
     /// Picks an open connection for the first attempt of a call.
     #[inline]
     pub(crate) fn pick_first(&self, inner: &dyn Connector, for_stream: bool, routing: &RoutingHint) -> Option<Picked> {
-        let is_usual = matches!((self.balance, routing.among), (Balance::P2c, Among::All)) && !for_stream;
+        let is_usual =
+            matches!((self.balance, routing.among, &routing.server), (Balance::P2c, Among::All, None)) && !for_stream;
         match if is_usual { self.pick_usual() } else { None } {
             None => self.pick(inner, &mut Search::new(for_stream), routing),
             picked => picked,
@@ -205,9 +213,10 @@ impl EndpointSet {
     #[inline(never)]
     pub(crate) fn pick(&self, inner: &dyn Connector, search: &mut Search, routing: &RoutingHint) -> Option<Picked> {
         let snapshot = self.snapshot_for_call();
-        let server = match routing.among {
-            Among::Server(id) => snapshot.endpoint(id).filter(|_| !search.has_tried(id)),
-            among => self.choose(inner, snapshot.view(among)?, search, routing.code),
+        let server = if routing.is_addressed() {
+            snapshot.addressed(routing).filter(|server| !search.has_tried(server.id))
+        } else {
+            self.choose(inner, snapshot.view(routing.among)?, search, routing.code)
         };
         let server = server?;
         if !server.is_open() || !self.is_free(server) {
@@ -225,7 +234,7 @@ impl EndpointSet {
     fn begin(&self, mut picked: Picked, server: &EndpointSnapshot, search: &mut Search, hint: &RoutingHint) -> Picked {
         search.add(server.id);
         (picked.tried, picked.is_timed) = (server.id, Some(server.shared.load.begin()));
-        picked.is_addressed = matches!(hint.among, Among::Server(_));
+        picked.is_addressed = hint.is_addressed();
         if let (Balance::Ring(_), Some(code)) = (self.balance, hint.code) {
             picked.key = (code % u32::from(u16::MAX)) as u16 + 1;
         }
@@ -278,9 +287,16 @@ impl EndpointSet {
             let found = server.subchannels().find(inner, &mut search.anew(), waiter);
             if let Found::Open(open) = found { Found::Open(self.begin(open, server, search, routing)) } else { found }
         };
-        if let Among::Server(id) = routing.among {
-            let gone = || Found::Down(Status::new(Code::ENODATA, "the server has left the list"));
-            return snapshot.endpoint(id).map_or_else(gone, |server| ask(server, search));
+        if routing.is_addressed() {
+            return match snapshot.addressed(routing) {
+                Some(server) => ask(server, search),
+                None if routing.server.is_none() => {
+                    Found::Down(Status::new(Code::ENODATA, "the server has left the list"))
+                }
+                // The first list may still be on its way.
+                None if snapshot.whole.listed.is_empty() => without_server(inner, snapshot.whole.down.as_ref()),
+                None => Found::Down(not_listed()),
+            };
         }
         if matches!(self.balance, Balance::Ring(_)) && routing.code.is_none() {
             return Found::Down(Status::new(Code::EINVAL, "a call over a ring needs a `key` or a `request_code`"));
@@ -307,6 +323,11 @@ impl EndpointSet {
             Some(found) => found,
         }
     }
+}
+
+/// The error of a call that has chosen a server which its channel does not have.
+pub(super) fn not_listed() -> Status {
+    Status::new(Code::ENODATA, "the channel has no server with the call's address: `Channel::health` lists its servers")
 }
 
 /// What a call finds in a cluster without an open server. `down` says why none is about to open.

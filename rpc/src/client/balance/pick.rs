@@ -5,7 +5,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use super::endpoint_set::{EndpointSet, without_server};
+use ucrpc_transport::Address;
+
+use super::endpoint_set::{EndpointSet, not_listed, without_server};
 use crate::alarm::{Alarm, or_distant};
 use crate::call::CallOptions;
 use crate::client::connection::Conn;
@@ -177,6 +179,16 @@ impl ChannelInner {
             }
         })
         .await
+    }
+
+    /// Fails if a call has chosen no valid address, or another one than the channel's only one. A cluster searches its list later.
+    #[cold]
+    pub(crate) fn check_chosen(&self, server: &Result<Address, Status>) -> Result<(), Status> {
+        let address = server.as_ref().map_err(|invalid| invalid.clone().unstarted(true))?;
+        match self.subchannels.all.first() {
+            Some(only) if !only.endpoint.is_at(address) => Err(not_listed().unstarted(true)),
+            _ => Ok(()),
+        }
     }
 
     /// A call's own deadline, or else the end of the channel's timeout.

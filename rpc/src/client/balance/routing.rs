@@ -1,10 +1,23 @@
 //! The options of a call that say where it goes, and how often.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::call::Among;
-use crate::client::Call;
+use crate::client::{Call, Channel};
 use crate::cluster::Hash;
+use crate::{IntoAddress, Status};
+
+impl<Req, Resp> Call<Channel, Req, Resp> {
+    /// Sends the call to this server of the channel, whatever the balancer would choose. Retries go there too.
+    ///
+    /// `address` is one that [`Channel::health`] or [`Status::server`] gives, or a listed host name with its port. The call fails with
+    /// [`ENODATA`](crate::Code::ENODATA) if the channel has no such server, and with [`EINVAL`](crate::Code::EINVAL) if it is no address.
+    pub fn server(mut self, address: impl IntoAddress) -> Self {
+        self.options.routing.server = Some(Arc::new(address.into_address().map_err(Status::from)));
+        self
+    }
+}
 
 impl<C, Req, Resp> Call<C, Req, Resp> {
     /// Says whether the handler may run twice. The default is `true` for methods with `idempotency_level = NO_SIDE_EFFECTS` in their

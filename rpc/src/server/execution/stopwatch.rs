@@ -84,7 +84,7 @@ fn judge(slowness: &Slowness, called: MethodRef, began: &Timespec, nanos: u64, m
         log!(debug, method = %called, "a handler has used a blocking function, so its method stays on the pool");
     }
 
-    slowness.record(nanos, if called.is_stream() { messages } else { 1 });
+    slowness.record(nanos, if called.is_stream() || called.declared().is_none() { messages } else { 1 });
 }
 
 /// Reports the `time` of several polls, of which the last has `held` its thread for so long.

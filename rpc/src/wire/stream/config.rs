@@ -34,6 +34,8 @@ pub struct StreamConfig {
     pub(crate) packs: bool,
     /// The kind that this side names in its settings.
     pub(crate) kind: Option<StreamKind>,
+    /// This side passes the stream on to another one, so it does not confirm messages itself.
+    pub(crate) is_relayed: bool,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
@@ -93,6 +95,7 @@ impl Default for StreamConfig {
             attachments: false,
             packs: false,
             kind: None,
+            is_relayed: false,
         }
     }
 }

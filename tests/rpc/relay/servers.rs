@@ -1,0 +1,79 @@
+//! What a service needs that calls others: the request id, the server of an error, and calls to a chosen server.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use ucrpc::raw::call::RawMessage;
+use ucrpc::{Code, Server, Status};
+
+use super::worker::{Seen, Worker, call, raw};
+use super::{Messages, endless};
+use crate::bed::{Bed, Case, cases};
+
+pub const CASES: &[Case] =
+    cases![nested_calls_inherit_the_request_id, a_call_goes_to_its_chosen_server, errors_name_their_server];
+
+fn worker(bed: &Bed) -> (Server, Arc<Seen>) {
+    let seen = Arc::<Seen>::default();
+    (bed.serve(Server::builder().fallback(Worker(seen.clone()))), seen)
+}
+
+fn nested_calls_inherit_the_request_id(bed: &Bed) {
+    let ((outer, seen), (inner, _)) = (worker(bed), worker(bed));
+    *seen.next.lock().unwrap() = Some(bed.channel(&inner).connect_lazy().unwrap());
+    let channel = bed.channel(&outer).connect_lazy().unwrap();
+    let ask = || call::<_, RawMessage>(&channel, "Ask", raw(""));
+
+    let named = ask().request_id("r1").blocking().unwrap();
+    assert_eq!(named.metadata().get("ids"), Some(r#"Some("r1") None, Some("own") None, Some("r1") None"#));
+    let unnamed = ask().blocking().unwrap();
+    assert_eq!(unnamed.metadata().get("ids"), Some(r#"None None, Some("own") None, None None"#));
+}
+
+fn a_call_goes_to_its_chosen_server(bed: &Bed) {
+    let [(first, of_first), (second, of_second), (other, of_other)] = [(); 3].map(|()| worker(bed));
+    let cluster = bed.channel(&first).address(second.address()).connect_lazy().unwrap();
+    for _ in 0..4 {
+        call::<_, RawMessage>(&cluster, "Echo", raw("")).server(second.address()).blocking().unwrap();
+        call::<_, Messages>(&cluster, "Token", raw("")).server(second.address()).blocking().unwrap();
+    }
+    let single = bed.channel(&second).connect_lazy().unwrap();
+    call::<_, RawMessage>(&single, "Echo", raw("")).server(second.address()).blocking().unwrap();
+
+    for channel in [&cluster, &single] {
+        let unlisted = call::<_, RawMessage>(channel, "Echo", raw("")).server(other.address()).blocking().unwrap_err();
+        let invalid = call::<_, Messages>(channel, "Token", raw("")).server("no address").blocking().unwrap_err();
+        let outcomes = [unlisted, invalid].map(|status| (status.code(), status.did_not_run()));
+        assert_eq!(outcomes, [(Code::ENODATA, true), (Code::EINVAL, true)]);
+    }
+
+    let address = second.address().to_string();
+    drop(second);
+    let status = call::<_, RawMessage>(&cluster, "Echo", raw("")).server(&address).blocking().unwrap_err();
+    assert_eq!(status.server(), Some(&*address));
+    assert_eq!([of_first, of_second, of_other].map(|seen| seen.started.load(SeqCst)), [0, 9, 0]);
+}
+
+fn errors_name_their_server(bed: &Bed) {
+    for is_cluster in [false, true] {
+        let ((server, seen), (spare, _)) = (worker(bed), worker(bed));
+        let address = server.address().to_string();
+        let builder = bed.channel(&server);
+        let channel = if is_cluster { builder.address(spare.address()) } else { builder }.connect_lazy().unwrap();
+        let named = |status: Status| assert_eq!(status.server(), Some(&*address), "{status}");
+        let unary = |method| call::<_, RawMessage>(&channel, method, raw("")).server(&address);
+        let tokens = || call::<_, Messages>(&channel, "Token", raw("")).server(&address);
+
+        named(unary("Refuse").blocking().unwrap_err());
+        let mut idle = tokens().idle_timeout(Duration::from_millis(1)).blocking().unwrap();
+        named(std::iter::from_fn(|| idle.blocking_next()).find_map(Result::err).unwrap());
+
+        let mut lost = tokens().blocking().unwrap();
+        let upload = call::<_, RawMessage>(&channel, "Count", endless("a")).server(&address).into_future();
+        testkit::wait::eventually("the upload runs", || seen.started.load(SeqCst) == 4);
+        drop(server);
+        named(std::iter::from_fn(|| lost.blocking_next()).find_map(Result::err).unwrap());
+        named(ucrpc::transport::park_on(upload).unwrap_err());
+    }
+}
