@@ -15,7 +15,7 @@ use std::{
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Command,
-    time::{Duration, Instant},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use futures_util::{TryStreamExt, future::try_join_all, stream};
@@ -56,6 +56,9 @@ fn main() -> Result<(), Failure> {
         }
         ["pread", address, folder] => {
             measure::end_with_stdin();
+            // The example's server also starts in a runtime, which its dispatchers then enter.
+            let runtime = tokio::runtime::Runtime::new()?;
+            let _entered = runtime.enter();
             let server = Server::builder().service(FilesServer::new(Pread(folder.into()))).listen(address).start()?;
             println!("listening {}", server.address());
             loop {
@@ -85,7 +88,8 @@ fn compare(options: &Options) -> Result<(), Failure> {
     if options.selects("copy") || !crowds.is_empty() {
         let (mut file, block) = (File::create(folder.join(NAME))?, testkit::calls::bytes_of(1, 1 << 20));
         (0..SIZE >> 20).try_for_each(|_| file.write_all(&block))?;
-        file.sync_all()?;
+        // A file that has just been written would be read twice.
+        file.set_modified(UNIX_EPOCH).and_then(|()| file.sync_all())?;
     }
     if options.selects("copy") {
         let sides = Case::new("", 1).with("cp", None);
@@ -116,22 +120,29 @@ struct Pread(PathBuf);
 
 impl Files for Pread {
     async fn read(&self, cx: &mut CallContext, range: Range) -> Result<Block, Status> {
-        let mut block = vec![0; (range.end() - range.start) as usize];
-        File::open(self.0.join(&range.name))?.read_exact_at(&mut block, range.start)?;
+        let file = File::open(self.0.join(&range.name))?;
+        let end = range.end.map_or_else(|| file.metadata().map(|it| it.len()), Ok)?;
+        let mut block = vec![0; (end - range.start) as usize];
+        file.read_exact_at(&mut block, range.start)?;
         cx.set_attachment(block);
         Ok(Block {})
     }
 }
 
 fn compare_cached(options: &Options, folder: &Path) -> Result<(), Failure> {
-    for ((transport, scheme), len) in TRANSPORTS.into_iter().flat_map(|it| [(it, 8 << 10), (it, 110 << 10)]) {
-        let name = format!("cached, {transport}, {} KiB", len >> 10);
+    let reads = [(8 << 10, true), (110 << 10, true), (8 << 10, false), (110 << 10, false)];
+    for ((transport, scheme), (len, has_end)) in TRANSPORTS.into_iter().flat_map(|it| reads.map(|read| (it, read))) {
+        let name = format!("cached, {transport}, {} KiB{}", len >> 10, if has_end { "" } else { " without an end" });
         if !options.selects(&name) {
             continue;
         }
-        fs::write(folder.join("sample"), testkit::calls::bytes_of(1, len))?;
+        // Nobody has written to the files of a data set for a long time.
+        let mut sample = File::create(folder.join("sample"))?;
+        sample.write_all(&testkit::calls::bytes_of(1, len))?;
+        sample.set_modified(UNIX_EPOCH).and_then(|()| sample.sync_all())?;
         let mut case = Case::new("", 1).with("pread", "pread").with("the example", "serve");
-        let measure = |role| cached(role, folder, scheme, len as u64).map_err(|error| error.to_string());
+        let measure =
+            |role| cached(role, folder, scheme, has_end.then_some(len as u64)).map_err(|error| error.to_string());
         Rounds::new(options.rounds).run([&mut case], |_, _, role| measure(*role));
         for side in &case.sides {
             side.error().map_or(Ok(()), Err)?;
@@ -144,13 +155,13 @@ fn compare_cached(options: &Options, folder: &Path) -> Result<(), Failure> {
 
 /// Measures the server's CPU time for calls that read a whole small file, one after the other.
 #[tokio::main]
-async fn cached(role: &str, folder: &Path, scheme: &str, len: u64) -> Result<Figures, Failure> {
+async fn cached(role: &str, folder: &Path, scheme: &str, end: Option<u64>) -> Result<Figures, Failure> {
     const CALLS: u32 = 5000;
     let (server, address) = start(role, folder, scheme)?;
     let files = connect(&address).await?;
     let read = async |calls| {
         for _ in 0..calls {
-            files.read(Range { name: "sample".to_owned(), start: 0, end: Some(len) }).await?;
+            files.read(Range { name: "sample".to_owned(), start: 0, end }).await?;
         }
         Ok::<_, Status>(Usage::of(&server.id().to_string()))
     };

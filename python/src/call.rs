@@ -6,7 +6,7 @@ use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
 use ucrpc::{
     Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status, Streaming,
     raw::{
-        __private::in_trace_of,
+        __private::{files::FILE_KEY, in_trace_of},
         call::{Inherited, MethodName, RawMessage, RawResponse},
         client::Call,
         wire::StreamKind,
@@ -16,7 +16,8 @@ use ucrpc::{
 use crate::{
     cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
-    file::{OpenFile, OpenTarget, Target, typed_values},
+    file::{OpenFile, OpenTarget, Target, check_attached},
+    item::Item,
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
@@ -153,6 +154,9 @@ impl<Req, Resp> Prepared<Req, Resp> {
         self.has_arrays = options.source_file.is_some() || options.target_file.is_some();
         self.source_file = options.source_file.map(Box::new);
         self.target_file = options.target_file.map(|file| file.get().take()).transpose()?.map(Box::new);
+        if self.target_file.is_some() {
+            self.call = self.call.metadata(FILE_KEY, "wanted");
+        }
 
         let pieces = export::pieces(&options.send)?;
         if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {
@@ -250,11 +254,9 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
 
             let mut received = received?;
             if let Some(file) = target_file {
-                if received.metadata.get(layout::KEY).is_some() {
-                    return Err(typed_values());
-                }
+                check_attached(&received.metadata, &received.attachment)?;
                 // A cancellation waits for this write, so that the file is the caller's again when the call has raised.
-                let mut block = Some(Ok(mem::take(&mut received.attachment)));
+                let mut block = Some(Ok(Item::of_attachment(mem::take(&mut received.attachment))));
                 received.landed =
                     Box::pin(file.write(signal, None, move |_| Poll::Ready(block.take()))).await? as usize;
             }

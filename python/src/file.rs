@@ -16,12 +16,14 @@ use std::{
 use futures_core::Stream;
 use pyo3::{exceptions::PyOSError, prelude::*};
 use ucrpc::{
-    Bytes, FileRange, FileTarget, Peer, Status, Streaming,
+    FileRange, FileTarget, Metadata, Peer, Status, Streaming,
     raw::__private::files::{self as files, CallCheck, Refusal, SharedFile},
 };
 
 use crate::{
     errors::invalid,
+    item::Item,
+    layout,
     lock::lock,
     memory::{
         buffer::Buffer,
@@ -49,9 +51,9 @@ impl Descriptor {
     fn new(py: Python<'_>, descriptor: RawFd) -> PyResult<Self> {
         py.detach(|| {
             let file = SharedFile(Arc::new(Borrowed::new(descriptor)?));
-            Ok(match files::holds_record_lock(&*file) {
-                true => Self { borrowed: identity(&file), file },
-                false => Self { file: SharedFile(Arc::new(file.try_clone()?)), borrowed: None },
+            Ok(match files::duplicate_unlocked(&file)? {
+                Some(file) => Self { file, borrowed: None },
+                None => Self { borrowed: identity(&file), file },
             })
         })
     }
@@ -92,9 +94,9 @@ impl OpenFile {
         self.0.clone()
     }
 
-    /// Reads the range as one block, which must fit into a response to `peer`. A cached range has been read when this returns.
-    pub(crate) fn snapshot(&self, py: Python<'_>, peer: Option<&Peer>) -> Op {
-        let reading = py.detach(|| files::snapshot(&self.0, peer));
+    /// Reads the range as one block, which must fit into a response to `peer`. With `goes_on`, other tasks run before anyone awaits this.
+    pub(crate) fn snapshot(&self, py: Python<'_>, peer: Option<&Peer>, goes_on: bool) -> Op {
+        let reading = py.detach(|| files::snapshot(&self.0, peer, goes_on));
         Op::new(async { reading.await.map(Buffer::of_attachment) })
     }
 }
@@ -125,7 +127,7 @@ impl OpenFile {
 
     /// Reads the range as one block. The operation gives `None` if that is empty.
     fn read(&self, py: Python<'_>) -> Op {
-        self.snapshot(py, None)
+        self.snapshot(py, None, false)
     }
 }
 
@@ -162,7 +164,7 @@ impl OpenTarget {
                 (_, flags) if flags & libc::O_APPEND != 0 && offset.is_some() => Err(invalid(
                     r#"a file that appends would ignore the offset: leave that out, or use the mode "r+b""#,
                 )),
-                (file, _) => Ok(files::target_of(file, offset)),
+                (file, _) => Ok(files::target_of_duplicate(file, offset)),
             },
         })?;
         if let Some(syncs) = syncs {
@@ -179,24 +181,25 @@ impl OpenTarget {
 }
 
 impl Target {
-    /// Writes the blocks that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
+    /// Writes the attachments of the items that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
     /// requests these are, it only waits for the system call that has begun.
     pub(crate) async fn write(
         self,
         cancellation: Cancellation,
         call: Option<CallCheck>,
-        mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> + Send + Unpin + 'static,
+        mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Item, Status>>> + Send + Unpin + 'static,
     ) -> Result<u64, Status> {
         let Self { file, length, .. } = self;
         let signal = cancellation.clone();
         let mut room = length;
         let blocks = PollFn(move |cx: &mut Context<'_>| {
             signal.check()?;
-            let fit = |block: Bytes| {
+            let fit = |mut item: Item| {
+                let block = std::mem::take(&mut item.attachment);
                 let too_long =
                     || Status::out_of_range(format!("more than the File's length of {length} bytes has arrived"));
                 room = room.checked_sub(block.len() as u64).ok_or_else(too_long)?;
-                Ok(((), block))
+                Ok((item, block))
             };
             next(cx).map(|block| block.map(|block| block.and_then(fit)))
         });
@@ -206,12 +209,18 @@ impl Target {
     }
 }
 
-/// The error for typed values that have arrived where a file was expected.
-pub(crate) fn typed_values() -> Status {
-    Status::failed_precondition(
-        "the sender has sent values, such as bytes, arrays or Arrow's data, and a File takes only the bytes of a file: \
-         receive the values and write them yourself, or let the sender attach a File",
-    )
+/// Fails unless the sender has meant a response's attachment as the data of a file.
+pub(crate) fn check_attached(metadata: &Metadata, attachment: &[u8]) -> Result<(), Status> {
+    if metadata.get(layout::KEY).is_some() {
+        return Err(files::typed_values());
+    }
+    if attachment.is_empty() && metadata.get(files::FILE_KEY) != Some("empty") {
+        return Err(Status::failed_precondition(
+            "the response has no attachment for the File of `into`: let the handler attach the data, or write the result \
+             yourself. Only a server of ucrpc 0.3 or later can attach an empty file",
+        ));
+    }
+    Ok(())
 }
 
 struct PollFn<F>(F);

@@ -9,10 +9,11 @@ use pyo3::{
     sync::PyOnceLock,
     types::{PyBytes, PyDict, PyList, PyString, PyTuple},
 };
-use ucrpc::Bytes;
+use ucrpc::{Bytes, raw::__private::check_arrow_stream};
 
 use crate::{
     callback,
+    errors::invalid,
     json::scalars::{close, write_ascii_string, write_integer},
     memory::{
         buffer::Buffer,
@@ -158,10 +159,12 @@ pub(crate) fn unpack<'py>(
     new_arrays(&forms, |target| Ok(rest.read_exact(target)?)).map(Some)
 }
 
-/// Returns true for a typed item whose arrays are its attachment. It has a line of JSON, and one that describes Arrow's data.
-pub(crate) fn has_attached_arrays(item: &[u8]) -> bool {
-    let mut lines = item.split(|byte| *byte == b'\n').skip(1);
-    let describes_arrow =
-        |line: &[u8]| line.starts_with(b"[") && str::from_utf8(line).is_ok_and(|it| it.contains(ARROW));
-    lines.next().is_some_and(describes_arrow) && lines.eq([b""])
+/// Raises `ValueError` with the reason unless pyarrow may read these bytes. Returns the message of their schema if that has at most
+/// `max_schema` bytes, and one message follows it.
+#[pyfunction]
+pub(crate) fn check_arrow<'py>(stream: &Bound<'py, PyAny>, max_schema: usize) -> PyResult<Option<Bound<'py, PyBytes>>> {
+    with_bytes(stream, |bytes| {
+        let schema = check_arrow_stream(bytes).map_err(invalid)?.filter(|schema| schema.len() <= max_schema);
+        Ok(schema.map(|schema| PyBytes::new(stream.py(), schema)))
+    })?
 }

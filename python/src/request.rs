@@ -252,8 +252,8 @@ impl Request {
     }
 
     /// Reads a range for the response. The operation gives `None` if that is empty.
-    fn read_file(&self, py: Python<'_>, file: &OpenFile) -> Op {
-        file.snapshot(py, Some(&self.peer))
+    fn read_file(&self, py: Python<'_>, file: &OpenFile, is_on_loop: bool) -> Op {
+        file.snapshot(py, Some(&self.peer), is_on_loop)
     }
 
     /// Takes the client's stream, if the method has one.

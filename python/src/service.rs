@@ -85,7 +85,8 @@ fn unpack(answer: Answer, context: &mut CallContext) -> Result<Body, Status> {
     let (body, extras) = answer?;
     if let Some(extras) = extras {
         context.response.metadata = extras.metadata;
-        context.set_attachment(extras.attachment);
+        // `set_attachment` would declare a missing attachment as an empty file.
+        context.response.attachment = extras.attachment;
     }
     Ok(body)
 }

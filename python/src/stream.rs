@@ -16,20 +16,18 @@ use ucrpc::{
     Bytes, Code, Status, Streaming,
     raw::{
         __private::files::{CallCheck, call_of},
-        __private::{batches_of_call, expand, poll_attached, unattached_message},
+        __private::{batches_of_call, expand, poll_attached},
         wire::Segments,
     },
     transport::__private::PerProcess,
 };
 
 use crate::{
-    arrow,
     batches::Batches,
     cancel_scope::{Watch, cancelled},
     errors::to_exception,
-    file::{OpenTarget, typed_values},
+    file::OpenTarget,
     item::Item,
-    layout,
     lock::lock,
     memory::export::Writable,
     op::{Cancellation, Op},
@@ -87,33 +85,11 @@ impl Reading {
         Poll::Ready(())
     }
 
-    /// Takes the attachment of the next message. Unlike for `pop`, a stream that was closed early is an error.
-    fn poll_attachment(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+    /// Takes the next message. Unlike for `pop`, a stream that was closed early is an error.
+    fn poll_item(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Item, Status>>> {
         ready!(self.poll_ready(cx));
-        Poll::Ready(match self.next.take() {
-            Some(Ok(item)) if item.attachment.is_empty() && !item.pieces.is_empty() => Some(Err(unattached_message())),
-            Some(Ok(item)) if layout::has_attached_arrays(&item.pieces.clone().into_bytes()) => {
-                Some(Err(typed_values()))
-            }
-            Some(item) => Some(item.map(|item| item.attachment.into_bytes())),
-            None => self.is_cut.then(|| Err(Status::cancelled("the stream was closed before its end"))),
-        })
-    }
-}
-
-/// Finds Arrow's batches among the blocks of a file. Each travels as a whole stream of the IPC format, and only that tells it from a block.
-/// One such stream is a valid file, but pyarrow would read only the first of several.
-#[derive(Default)]
-struct Blocks {
-    count: u64,
-    has_batch: bool,
-}
-
-impl Blocks {
-    fn check(&mut self, block: Bytes) -> Result<Bytes, Status> {
-        self.count += u64::from(!block.is_empty());
-        self.has_batch |= arrow::is_whole_stream(&block);
-        if self.has_batch && self.count > 1 { Err(typed_values()) } else { Ok(block) }
+        let cut = || self.is_cut.then(|| Err(Status::cancelled("the stream was closed before its end")));
+        Poll::Ready(self.next.take().or_else(cut))
     }
 }
 
@@ -253,11 +229,8 @@ impl Receiver {
         let afterwards = file.afterwards.take();
 
         let work = async move {
-            let (source, mut blocks) = (reading.clone(), Blocks::default());
-            let next = move |cx: &mut Context<'_>| {
-                let block = ready!(lock(&source).poll_attachment(cx));
-                Poll::Ready(block.map(|block| blocks.check(block?)))
-            };
+            let source = reading.clone();
+            let next = move |cx: &mut Context<'_>| lock(&source).poll_item(cx);
             file.write(signal, call, next).await.inspect_err(|status| fail(&reading, status.clone()))
         };
         Ok(Op::new(work).cancelled_by(cancellation).followed_by(afterwards))

@@ -2,13 +2,18 @@
 
 import asyncio
 import contextlib
+import ctypes
 import fcntl
+import mmap
 import os
+import platform
 import struct
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +31,7 @@ Save = Callable[[File], int]
 
 shelf = ucrpc.Service("test.Shelf")
 outcomes: list[str] = []
+waits: list[float] = []
 
 
 @shelf.raw
@@ -42,6 +48,36 @@ async def scratch_on_loop(path: bytes, cx: ucrpc.Context) -> bytes:
     await asyncio.to_thread(Path(path.decode()).write_bytes, bytes(cx.attachment))
     cx.send(attachment=File(path.decode(), 0, len(cx.attachment)))
     return b""
+
+
+@shelf.raw
+async def overwrite_on_loop(path: bytes, cx: ucrpc.Context) -> bytes:
+    """Sends a range that is not cached, and writes at the metadata's offset at once, as another task would."""
+    with open(path, "r+b", buffering=0) as file:  # noqa: ASYNC230
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        started = time.monotonic()
+        cx.send(attachment=File(file, 0, 4 * MIB))
+        waits.append(time.monotonic() - started)
+        os.pwrite(file.fileno(), bytes(4096), int(cx.metadata["offset"]))
+    return b""
+
+
+@shelf.raw
+async def send_on_loop(path: bytes, cx: ucrpc.Context) -> bytes:
+    cx.send(attachment=File(path.decode()))
+    outcomes.append("sent")
+    return b""
+
+
+@shelf.raw
+def unattached(message: bytes, cx: ucrpc.Context) -> bytes:
+    return message
+
+
+@shelf.method
+def text() -> str:
+    return "short"
 
 
 @shelf.method
@@ -112,6 +148,94 @@ def test_a_handler_sends_what_its_file_had(channel: ucrpc.Channel, target: Path,
         assert channel.call(f"test.Shelf/{method}", bytes(target), attachment=data).attachment == data
 
 
+@pytest.mark.linux
+@pytest.mark.parametrize("offset", [4 * MIB - 4096, 4 * MIB])
+def test_a_range_that_is_not_cached_is_sent_as_it_was(channel: ucrpc.Channel, target: Path, offset: int) -> None:
+    target.write_bytes(data := os.urandom(5 * MIB))
+    try:
+        reply = channel.call("test.Shelf/overwrite_on_loop", bytes(target), metadata={"offset": str(offset)})
+    except ucrpc.Aborted:
+        # Only a stall of this machine excuses an error.
+        assert waits[-1] >= 0.2
+    else:
+        assert reply.attachment == data[: 4 * MIB]
+
+
+def test_a_future_sends_what_its_file_had(channel: ucrpc.Channel, target: Path) -> None:
+    target.write_bytes(data := os.urandom(3 * MIB))
+    source, scratch = File(target, 0, len(data)), bytes(target.with_name("scratch"))
+    future = ucrpc.future(channel.call, "test.Shelf/scratch", scratch, attachment=source)
+    target.write_bytes(b"")
+    assert future.result().attachment == data
+
+
+def test_a_stream_that_starts_later_sends_what_its_file_had(address: str, target: Path) -> None:
+    async def main() -> list[bytes]:
+        async with ucrpc.AsyncChannel(address, timeout=PATIENCE) as on_loop:
+            stream = on_loop.open("test.Files/preface", __file__.encode(), attachment=File(target, 0, 3))
+            await asyncio.to_thread(target.write_bytes, b"new")
+            return [message async for message in stream]
+
+    assert asyncio.run(main()) == [b"old"]
+
+
+@contextlib.contextmanager
+def write_in_progress(path: Path, half: int) -> Iterator[None]:
+    """Pauses one `write` of `half` ones and `half` zeros in its middle, with a page fault of its source."""
+    call = {"x86_64": 323, "aarch64": 282}[platform.machine()]
+    if (faults := ctypes.CDLL(None).syscall(call, os.O_CLOEXEC)) < 0:
+        pytest.skip("needs userfaultfd for the kernel's faults, which root has")
+    with mmap.mmap(-1, 2 * half, mmap.MAP_PRIVATE) as source, path.open("r+b") as file, ThreadPoolExecutor() as pool:
+        try:
+            source.madvise(mmap.MADV_NOHUGEPAGE)
+            source[:half] = b"\1" * half
+            start = ctypes.addressof(ctypes.c_char.from_buffer(source))
+            # These are UFFDIO_API and UFFDIO_REGISTER.
+            fcntl.ioctl(faults, 0xC018AA3F, struct.pack("3Q", 0xAA, 0, 0))
+            fcntl.ioctl(faults, 0xC020AA00, struct.pack("4Q", start + half, half, 1, 0))
+            writing = pool.submit(os.pwrite, file.fileno(), source, 0)
+            os.read(faults, 32)
+            yield
+        finally:
+            os.close(faults)
+        assert writing.result() == 2 * half
+
+
+@pytest.mark.linux
+def test_a_stream_waits_for_a_write_in_progress(channel: ucrpc.Channel, target: Path) -> None:
+    target.write_bytes(b"\2" * 8 * MIB)
+    copy = target.with_name("copy")
+    with write_in_progress(target, 4 * MIB), pytest.raises(ucrpc.DeadlineExceeded):
+        channel.bind(download, timeout=0.3)(str(target)).write_to(File(copy))
+    channel.bind(download)(str(target)).write_to(File(copy))
+    assert copy.read_bytes() == b"\1" * 4 * MIB + bytes(4 * MIB)
+
+
+@pytest.mark.linux
+def test_a_read_that_hangs_leaves_the_loop_free(channel: ucrpc.Channel, target: Path) -> None:
+    # The write changes no byte, and only holds up the read.
+    target.write_bytes(b"\1" * 4 * MIB + bytes(4 * MIB))
+    outcomes.clear()
+    with write_in_progress(target, 4 * MIB):
+        hung = ucrpc.future(channel.call, "test.Shelf/send_on_loop", bytes(target))
+        until(lambda: outcomes)
+        assert channel.call("test.Shelf/send_on_loop", __file__.encode()).attachment == Path(__file__).read_bytes()
+        assert not hung.done()
+    assert hung.result().attachment == target.read_bytes()
+
+
+def test_a_write_through_a_mapping_fails_a_stream(channel: ucrpc.Channel, target: Path) -> None:
+    os.truncate(target, 32 * MIB)
+    with target.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[0] = mapped[-1] = 1
+        os.utime(target, (0, 0))
+        blocks = channel.bind(download)(str(target)).with_attachments()
+        next(blocks)
+        mapped[0] = mapped[-1] = 2
+        with pytest.raises(ucrpc.Aborted, match="has changed"):
+            blocks.write_to(File(os.devnull))
+
+
 def test_a_stream_is_one_version_unless_changes_are_allowed(channel: ucrpc.Channel, target: Path) -> None:
     def read_while_it_grows(allow_changes: bool) -> int:
         os.truncate(target, 32 * MIB)
@@ -148,6 +272,26 @@ def test_a_result_is_no_file(channel: ucrpc.Channel, target: Path, size: int) ->
     assert target.read_bytes() == b"old"
 
 
+def test_only_an_empty_file_empties_a_file(channel: ucrpc.Channel, target: Path) -> None:
+    with pytest.raises(ucrpc.FailedPrecondition, match="no attachment"):
+        channel.bind(text, into=File(target))()
+    for message in b"", b"data":
+        with pytest.raises(ucrpc.FailedPrecondition, match="no attachment"):
+            channel.call("test.Shelf/unattached", message, into=File(target))
+    assert target.read_bytes() == b"old"
+
+    (empty := target.with_name("empty")).touch()
+    reply = channel.call("test.Shelf/send_on_loop", bytes(empty), into=File(target))
+    assert (reply.written, reply.metadata, target.read_bytes()) == (0, {}, b"")
+    target.write_bytes(b"old")
+    assert (channel.bind(file_service.block, into=File(target))(str(empty), 0), target.read_bytes()) == (
+        "attached",
+        b"",
+    )
+    target.write_bytes(b"old")
+    assert (channel.bind(download)(str(empty)).write_to(File(target)), target.read_bytes()) == (0, b"")
+
+
 def test_arrows_data_is_no_file(channel: ucrpc.Channel, target: Path, tmp_path: Path) -> None:
     methods: list[Any] = [channel.bind(batches), channel.stream("test.Shelf/batches"), channel.bind(parts)]
     for method in methods:
@@ -180,14 +324,32 @@ def test_an_open_file_is_written_at_its_position(save: Save, channel: ucrpc.Chan
         assert (save(File(pipe)), output.read(3)) == (3, b"new")
 
 
+def is_locked(path: Path) -> bool:
+    program = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+b'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
+    other = subprocess.run([sys.executable, "-S", "-c", program, path], capture_output=True, check=False)
+    return b"BlockingIOError" in other.stderr
+
+
+@pytest.mark.linux
+def test_a_lock_that_is_younger_than_its_file_object_stays(save: Save, target: Path) -> None:
+    with target.open("r+b") as file:
+        older = File(file)
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        save(older)
+        del older
+        assert is_locked(target)
+    # The next duplicate closes the one that had to stay open.
+    with open(os.devnull, "rb") as other:
+        File(other)
+    assert str(target) not in map(os.path.realpath, Path("/proc/self/fd").iterdir())
+
+
 @pytest.mark.linux
 def test_a_write_keeps_the_callers_lock(save: Save, target: Path) -> None:
-    program = "import fcntl, sys; fcntl.lockf(open(sys.argv[1], 'r+b'), fcntl.LOCK_EX | fcntl.LOCK_NB)"
     with target.open("r+b") as file:
         fcntl.lockf(file, fcntl.LOCK_EX)
         save(File(file))
-        other = subprocess.run([sys.executable, "-S", "-c", program, target], capture_output=True, check=False)
-        assert b"BlockingIOError" in other.stderr
+        assert is_locked(target)
         kept = File(file)
     with pytest.raises(ValueError, match="keep that open"):
         save(kept)
@@ -279,3 +441,22 @@ def test_a_new_file_has_the_old_owner_or_is_refused_at_once(save: Save) -> None:
         save(File(path))
         now = path.stat()
         assert (now.st_uid, now.st_gid, now.st_mode & 0o777, path.read_bytes()) == (4100, 4200, 0o440, b"new")
+
+
+@pytest.mark.linux
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_user_who_may_only_read_gets_one_version(channel: ucrpc.Channel) -> None:
+    with tempfile.NamedTemporaryFile() as file:
+        file.truncate(32 * MIB)
+        os.chmod(file.name, 0o644)
+        assert channel.bind(download)(file.name).write_to(File(os.devnull)) == 32 * MIB
+        with mmap.mmap(file.fileno(), 0) as mapped:
+            mapped[0] = mapped[-1] = 1
+            os.utime(file.name, (0, 0))
+            with as_user(4100):
+                assert channel.bind(download)(file.name).write_to(File(os.devnull)) == 32 * MIB
+                blocks = channel.bind(download)(file.name).with_attachments()
+                next(blocks)
+                mapped[0] = mapped[-1] = 2
+                with pytest.raises(ucrpc.Aborted, match="has changed"):
+                    blocks.write_to(File(os.devnull))

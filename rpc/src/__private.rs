@@ -9,6 +9,7 @@ pub mod tunnel {
 
 /// What the Python package needs for files. These functions open files on the calling thread, as Python's own do.
 pub mod files {
+    pub use crate::call::context::FILE_KEY;
     pub use crate::file::blocking::*;
     pub use crate::streaming::files::call_of;
 }
@@ -25,6 +26,7 @@ pub use crate::client::call::decode_response;
 pub use crate::client::ending::CallEnd;
 pub use crate::client::idle_timer::IdleTimer;
 pub use crate::client::interceptor::{Interceptors, Seen};
+pub use crate::codec::arrow::check_stream as check_arrow_stream;
 pub use crate::codec::checksum::crc32c_value;
 pub use crate::codec::compress::{CompressError, DecompressError};
 pub use crate::file::{FileJob, file_bytes_held, run_file_jobs_with};
@@ -34,7 +36,6 @@ pub use crate::service::Registry;
 pub use crate::side::{force_flows, skip_side_pauses};
 pub use crate::status::details::{KEY as DETAILS_KEY, with_text as details_with_text};
 pub use crate::streaming::attachments::{Extra, expand, poll_attached, send_queued};
-pub use crate::streaming::files::unattached_message;
 pub use crate::streaming::message_batch::MessageBatch;
 pub use crate::streaming::messages::LateMetadata;
 pub use crate::streaming::piped::Outgoing;

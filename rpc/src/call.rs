@@ -1,7 +1,7 @@
 //! What travels with a message: deadline, metadata, trace, attachments.
 
 mod attachment;
-mod context;
+pub(crate) mod context;
 mod deadline;
 pub(crate) mod decode;
 pub(crate) mod encode;

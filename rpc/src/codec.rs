@@ -1,5 +1,6 @@
-//! The compression and checksum algorithms that a call can use.
+//! The compression and checksum algorithms that a call can use, and the check of Arrow's IPC format.
 
+pub(crate) mod arrow;
 pub(crate) mod checksum;
 pub(crate) mod compress;
 

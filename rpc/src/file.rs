@@ -1,34 +1,42 @@
 //! Ranges of files as attachments.
 //!
 //! A block is read into a buffer of the pool, and then travels like any other attachment. A small one that is cached is read at once, and any
-//! other on a thread of `jobs`. `shares` limits the blocks that wait for each client, and `disk` has the system calls. `target` writes what
-//! arrives, and `replace` makes it take the place of a path.
+//! other on a thread of `jobs`. `shares` limits the blocks that wait for each client, `span` proves that they are one version, and `disk` has the
+//! system calls. `target` writes what arrives and what `contents` accepts, and `replace` makes it take the place of a path. `duplicate` keeps the
+//! program's locks, and `open` opens a path without a thread.
 
+mod contents;
 mod disk;
+mod duplicate;
 mod jobs;
+mod open;
 mod replace;
 mod shares;
+mod span;
 mod target;
 
 use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::fs::OFlags;
 use ucrpc_transport::__private::Mutex;
 use ucrpc_transport::__private::os::{self, DiskKind};
 
+pub(crate) use self::contents::Contents;
 use self::disk::SharedFile;
-pub(crate) use self::disk::Span;
 use self::jobs::Disk;
 pub(crate) use self::jobs::Job;
 pub use self::jobs::{FileJob, run_file_jobs_with};
 use self::replace::Refusal;
 pub use self::shares::file_bytes_held;
 pub(crate) use self::shares::{Charge, Client, Share};
+use self::span::READ_AT_ONCE;
+pub(crate) use self::span::{BLOCK, Span};
 pub(crate) use self::target::CallCheck;
 pub use self::target::FileTarget;
 use crate::call::{CallContext, Peer};
@@ -37,19 +45,19 @@ use crate::{Code, Status};
 
 /// The items of `__private::files`.
 pub(crate) mod blocking {
-    pub use ucrpc_transport::__private::os::holds_record_lock;
-
+    pub use super::contents::typed_values;
     pub use super::disk::SharedFile;
+    pub use super::duplicate::duplicate_unlocked;
     pub use super::replace::Refusal;
-    pub use super::target::{CallCheck, checked_by, open_range_now, replace_now, target_of};
+    pub use super::target::{CallCheck, checked_by, open_range_now, replace_now, target_of_duplicate};
     pub use super::{open_now, range_of, snapshot};
 }
 
 /// The longest attachment that brpc's protocol can describe.
 const LONGEST: u64 = i32::MAX as u64;
 
-/// The longest cached block that the calling thread reads itself, bytes. Copying it takes about as long as a trip to another thread.
-const READ_AT_ONCE: u64 = 256 << 10;
+/// The longest time for which [`snapshot`] holds up an event loop. A disk with platters needs about 10 ms for a seek, and this long for 32 MiB.
+const LOOP_WAIT: Duration = Duration::from_millis(200);
 
 /// Bytes of a file that are still to be read.
 ///
@@ -63,9 +71,9 @@ const READ_AT_ONCE: u64 = 256 << 10;
 /// runtime is needed. The bytes go into ucrpc's own buffers, which are registered for RDMA once. A read neither uses nor moves the file's
 /// position, so calls can share one `Arc<File>`.
 ///
-/// A stream, or a range without an end, is one version of the file or an error, unless you [allow changes](Self::allow_changes). That rests on the
-/// file's size and time of modification, so it can miss a write that had begun before the reading, or one through a mapping. A new file that is
-/// renamed over the path changes nothing. One block with an end is read as `pread` would, whatever is written meanwhile.
+/// A stream, or a range without an end, is what the file had at one moment or an error, unless you [allow changes](Self::allow_changes). It is
+/// read twice if the file's time of modification might hide a write: on tmpfs, and until 3 s after a write or until that is on the disk. A new
+/// file that is renamed over the path changes nothing. One block with an end is read as `pread` would, whatever is written meanwhile.
 ///
 /// # Examples
 ///
@@ -98,6 +106,8 @@ pub struct FileRange {
     /// `None` stands for the file's end.
     end: Option<u64>,
     allows_changes: bool,
+    /// The program has opened the file, perhaps with `O_DIRECT`.
+    may_be_direct: bool,
 }
 
 impl FileRange {
@@ -113,13 +123,13 @@ impl FileRange {
     ///
     /// If the file cannot be opened. The error has the path. If a handler passes it on with `?`, its caller gets `NotFound` or `Internal` without that.
     pub async fn open(path: impl AsRef<Path>, range: impl RangeBounds<u64>) -> io::Result<Self> {
-        let (path, disk) = (path.as_ref(), Disk::near(path.as_ref()));
-        if disk.kind() != DiskKind::Other
-            && let Some(file) = os::open_cached(path)
-        {
-            return Ok(Self::new(file, range));
-        }
-        let path = path.to_owned();
+        let disk = match open::open_at_once(path.as_ref()) {
+            Ok((file, disk)) => {
+                return Ok(Self { may_be_direct: false, ..Self::on(disk, SharedFile(Arc::new(file)), range) });
+            }
+            Err(disk) => disk,
+        };
+        let path = path.as_ref().to_owned();
         let open = Job::run(disk, move |_| Ok(open_now(&path).map_err(|refusal| refusal.naming(&path))));
         Ok(Self::new(open.await.map_err(io::Error::other)??, range))
     }
@@ -135,7 +145,7 @@ impl FileRange {
             Bound::Excluded(&end) => Some(end),
             Bound::Unbounded => None,
         };
-        Self { file, disk, start, end, allows_changes: false }
+        Self { file, disk, start, end, allows_changes: false, may_be_direct: true }
     }
 
     /// Lets the file change while it is read: a log that grows, or a store whose other ranges are written. Each block then has what the file
@@ -160,13 +170,24 @@ impl FileRange {
     /// | `ResourceExhausted` | The range has 2 GiB or more. |
     /// | `Internal` | The system has reported an error, which the text names. |
     pub async fn read(self) -> Result<Bytes, Status> {
-        Ok(self.read_whole(None, LONGEST).await?.0)
+        match self.read_at_once(LONGEST) {
+            Some(block) => Ok(block),
+            None => Ok(self.read_whole(None, LONGEST).await?.0),
+        }
+    }
+
+    /// Reads a small, cached range that has an end. The read itself shows that the file has it, and [`Self::read_whole`] explains any failure.
+    fn read_at_once(&self, limit: u64) -> Option<Bytes> {
+        let bytes = self.start..self.end?;
+        let is_small = !bytes.is_empty() && bytes.end - bytes.start <= limit.min(READ_AT_ONCE);
+        let may_wait = || self.disk.kind() == DiskKind::Other || (self.may_be_direct && os::is_direct(&self.file));
+        if is_small && !may_wait() { span::read_unguarded(&self.file, &bytes) } else { None }
     }
 
     async fn read_whole(self, client: Option<Client>, limit: u64) -> Result<(Bytes, Option<Charge>), Status> {
         let (span, len) = match self.end {
             Some(end) => (None, end.saturating_sub(self.start)),
-            None => self.find().await.map(|span| (Some(span.clone()), span.len()))?,
+            None => self.find(false).await.map(|span| (Some(span.clone()), span.len()))?,
         };
         check_fits(len, limit)?;
         let charge = match client {
@@ -181,21 +202,38 @@ impl FileRange {
     }
 
     /// Compares the range with the file, and notes the version that all its blocks must have.
-    pub(crate) fn find(&self) -> Job<Span> {
-        if self.disk.kind() != DiskKind::Other {
-            return Job::done(self.find_now(!self.allows_changes));
+    pub(crate) fn find(&self, is_stream: bool) -> Job<Span> {
+        let has_parts = move |span: &Span| is_stream && span.has_parts();
+        if self.disk.kind() != DiskKind::Other
+            && let span = self.find_now(!self.allows_changes)
+            && !span.as_ref().is_ok_and(has_parts)
+        {
+            return Job::done(span);
         }
-        self.on_thread(|this| this.find_now(!this.allows_changes))
+        self.on_thread(move |this| {
+            let span = this.find_now(!this.allows_changes)?;
+            Ok(if has_parts(&span) { span.trusting(&this.file) } else { span })
+        })
     }
 
     fn find_now(&self, is_compared: bool) -> Result<Span, Status> {
         Span::find(&self.file, self.start, self.end, is_compared)
     }
 
-    /// Reads a part of what [`Self::find`] has returned.
+    /// Reads a block of what [`Self::find`] has returned, which has no [parts](Span::has_parts).
     pub(crate) fn read_block(&self, block: Span) -> Job<Bytes> {
         let len = block.len();
         self.read_span(Some(block), len)
+    }
+
+    /// Runs [`Span::read_part`].
+    pub(crate) fn read_part(&self, part: Span) -> Job<Bytes> {
+        self.on_thread(move |this| part.read_part(&this.file))
+    }
+
+    /// Runs [`Span::confirm`].
+    pub(crate) fn confirm(&self, span: Span) -> Job<Option<Span>> {
+        self.on_thread(move |this| span.confirm(&this.file))
     }
 
     /// Without a `span`, this reads the whole range, whose file may change.
@@ -204,7 +242,7 @@ impl FileRange {
         if len <= READ_AT_ONCE
             && let kind @ (DiskKind::Memory | DiskKind::Local) = self.disk.kind()
             && let Some(block) =
-                span(self).map_or_else(|status| Some(Err(status)), |it| it.read_cached(&self.file, kind, false))
+                span(self).map_or_else(|status| Some(Err(status)), |it| it.read_cached(&self.file, kind))
         {
             return Job::done(block);
         }
@@ -238,19 +276,55 @@ pub fn range_of(file: SharedFile, range: impl RangeBounds<u64>) -> FileRange {
     FileRange::on(disk, file, range)
 }
 
-/// Reads a range whose file the program may reuse at once. With a `peer`, the range must fit into a response to that.
+/// Reads a range as its file has it now. With a `peer`, the range must fit into a response to that.
 ///
-/// This thread notes the file's version, and reads a range of any length unless the disk is remote or is known not to have it cached.
-pub fn snapshot(range: &FileRange, peer: Option<&Peer>) -> impl Future<Output = Result<Bytes, Status>> + use<> {
+/// This thread reads a cached range of any length. If the program goes on before it awaits the result, as the tasks of an event loop do, set
+/// `goes_on`. This then waits for the read, but only for 200 ms, and not at all for a disk that has ended no job since such a wait. A read that
+/// ends later fails if the file may have been written meanwhile.
+pub fn snapshot(
+    range: &FileRange,
+    peer: Option<&Peer>,
+    goes_on: bool,
+) -> impl Future<Output = Result<Bytes, Status>> + use<> {
     let limit = peer.map_or(LONGEST, |peer| peer.max_response().min(LONGEST));
     let span = range.find_now(range.end.is_none() && !range.allows_changes);
-    match span.and_then(|span| check_fits(span.len(), limit).map(|()| span)) {
-        Err(status) => Job::done(Err(status)),
-        Ok(span) => match span.read_cached(&range.file, range.disk.kind(), true) {
-            Some(block) => Job::done(block),
-            None => range.on_thread(move |this| span.read(&this.file)),
+    let (reading, is_late) = match span.and_then(|span| check_fits(span.len(), limit).map(|()| span)) {
+        Err(status) => (Job::done(Err(status)), false),
+        Ok(span) => match span.read_cached(&range.file, range.disk.kind()) {
+            Some(block) => (Job::done(block.map(|block| (block, true))), false),
+            None => read_before_return(range, &span, goes_on && !range.allows_changes),
         },
+    };
+    async move {
+        let (block, is_current) = reading.await?;
+        if is_late && !is_current { Err(overtaken()) } else { Ok(block) }
     }
+}
+
+/// Returns the job, which also tells whether the file is unchanged after the read, and true if it `waits` for that in vain.
+fn read_before_return(range: &FileRange, span: &Span, waits: bool) -> (Job<(Bytes, bool)>, bool) {
+    let is_hopeless = waits && range.disk.is_stalled() && span.is_past_tick();
+    let (ends, end) = mpsc::channel();
+    let own = span.clone();
+    let reading = range.on_thread(move |this| {
+        let result = own.clone().read(&this.file).map(|block| (block, waits && own.is_current(&this.file)));
+        _ = ends.send(());
+        result
+    });
+    if !is_hopeless {
+        if !waits || end.recv_timeout(LOOP_WAIT).is_ok() {
+            return (reading, false);
+        }
+        range.disk.note_stall();
+    }
+    (if span.notices_own_writes() { reading } else { Job::done(Err(overtaken())) }, true)
+}
+
+fn overtaken() -> Status {
+    Status::aborted(
+        "the disk was too slow to read the range before other tasks went on, and the file may have changed since: \
+         try again, or let the handler wait with `await asyncio.to_thread(cx.send, attachment=file)`",
+    )
 }
 
 fn check_fits(len: u64, limit: u64) -> Result<(), Status> {
@@ -271,17 +345,23 @@ impl CallContext {
     ///
     /// The blocks that a process has read and not yet sent take 64 MiB at most, which its connections share equally. Beyond that, each
     /// connection may have 2 MiB, or one block of any length. So this waits until enough of the caller's own blocks have left, and never for
-    /// another client. A clone that a handler or an interceptor keeps does not count.
+    /// another client. A clone that a handler or an interceptor keeps does not count. Neither does a cached range with an end and at most 256 KiB,
+    /// which is like any other response.
     ///
     /// # Errors
     ///
     /// As [`FileRange::read`]. `ResourceExhausted` also means that the range is longer than the server's `max_message`.
     pub async fn attach_file(&mut self, range: FileRange) -> Result<(), Status> {
         // An earlier block would count against the wait for this one.
-        self.set_attachment(Segments::new());
+        self.response.attachment = Segments::new();
         drop(self.take_charge());
-        let (client, limit) = (self.peer().observer().and_then(Client::of), self.peer().max_response().min(LONGEST));
-        let (block, charge) = range.read_whole(client, limit).await?;
+        let limit = self.peer().max_response().min(LONGEST);
+        if let Some(block) = range.read_at_once(limit) {
+            self.set_attachment(block);
+            return Ok(());
+        }
+        let client = self.peer().observer().and_then(Client::of);
+        let (block, charge) = Box::pin(range.read_whole(client, limit)).await?;
         self.set_attachment(block);
         self.extensions_mut().insert(Attached(Mutex::new(charge)));
         Ok(())

@@ -34,6 +34,7 @@ pub const CASES: &[Case] = cases![
     a_file_that_cannot_be_written_fails_its_call,
     streams_that_end_early_free_their_blocks,
     a_stream_is_one_version_of_its_file,
+    a_write_that_sets_no_time_fails_a_reading,
     only_a_block_with_an_end_may_be_read_beside_writes,
     an_open_file_is_written_at_its_position_and_stays_locked,
     an_upload_survives_a_failed_call_and_a_power_cut_at_every_step,
@@ -47,7 +48,12 @@ pub const SHARES: &[Case] = cases![
     a_paused_client_holds_only_its_share_and_delays_nobody,
     an_interceptor_may_keep_blocks,
     a_disk_that_hangs_delays_only_its_own_files,
-    a_cached_read_takes_no_other_thread
+    a_cached_read_takes_no_other_thread,
+    a_file_that_nobody_writes_is_read_once,
+    an_empty_file_is_confirmed_to_a_caller_that_asks,
+    a_snapshot_that_a_write_has_overtaken_fails,
+    arrows_batches_are_no_file,
+    a_lock_that_is_taken_during_a_write_stays
 ];
 
 const MIB: usize = 1 << 20;

@@ -156,7 +156,9 @@ def _snapshots(options: CallOptions) -> CallOptions:
     copied = options.copy()
     if (send := options.get("send")) is not None:
         copied["send"] = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(send).items()}
-    if (attachment := options.get("attachment")) is not None and not isinstance(attachment, File):
+    if isinstance(attachment := options.get("attachment"), File):
+        copied["attachment"] = attachment._read_now()
+    elif attachment is not None:
         copied["attachment"] = _ndarrays.snapshot(_ndarrays.to_arrays({_layout.PLAIN: attachment})[_layout.PLAIN])
     return copied
 

@@ -8,6 +8,9 @@ from typing import IO, Any
 from .. import _native
 from ._errors import NotFound
 
+# The metadata with which a caller asks for a file, and a server confirms an empty one. `wire-format.md` defines it.
+FILE_KEY = "ucrpc-file"
+
 # The largest offset in a file.
 _MAX_OFFSET = (1 << 63) - 1
 
@@ -20,6 +23,7 @@ class File:
     which this process has a lock of `lockf`, because closing the duplicate would release that: keep it open.
 
     - As the `attachment` of a call, of `Context.send` or of `Attached`, the range is one block within `max_message`.
+      `ucrpc.future` and the streams of `AsyncChannel` read it before they return, as they copy arrays.
     - As an item of a stream, it may have any length. It becomes many empty messages whose attachments are its blocks.
     - As the `into` of a call, or in a stream's `write_to`, it receives at most `length` bytes.
 
@@ -69,6 +73,10 @@ class File:
 
     def _for_reading(self) -> _native.OpenFile:
         return _native.OpenFile(self._named(), self._offset or 0, self._length, self._allows_changes)
+
+    def _read_now(self) -> Any:
+        """The bytes of the range, for a call that starts after its caller has gone on."""
+        return self._for_reading().read().wait() or b""
 
     def _for_writing(self) -> _native.OpenTarget:
         # A buffered file remembers its position, and would seek to the wrong bytes unless `tell` refreshed that.

@@ -187,10 +187,12 @@ class Prepared:
         send = options.get("send")
         if (attachment := options.get("attachment")) is not None:
             check_no_arrays(send)
-            if isinstance(attachment, File):
-                self.source_file = attachment._for_reading()
-            else:
+            if not isinstance(attachment, File):
                 send = {_layout.PLAIN: attachment}
+            elif is_deferred:
+                send = {_layout.PLAIN: attachment._read_now()}
+            else:
+                self.source_file = attachment._for_reading()
         if send is not None:
             arrays = _ndarrays.to_arrays(send)
             if is_deferred:

@@ -11,6 +11,7 @@ from .._arrays._cursor import have_same_bytes
 from .._arrays._dtypes import Array
 from .._core import _metadata
 from .._core._errors import bad_response
+from .._core._file import FILE_KEY
 from .._core._sans_io import Steps
 from .._gpu import _staging
 from . import _aliasing, _targets
@@ -212,6 +213,7 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
     metadata = _metadata.decode(entries)
     description = metadata.pop(_layout.KEY, None)
     if prepared and prepared.target_file is not None:
+        metadata.pop(FILE_KEY, None)
         contents = Contents(metadata, {})
         contents.written = landed
         return contents

@@ -10,7 +10,7 @@ from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
 from .._core import _metadata
 from .._core._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
-from .._core._file import File
+from .._core._file import FILE_KEY, File
 from .._core._reactor import runs_on_loop
 from .._core._sans_io import Steps
 from .._gpu import _staging
@@ -20,7 +20,7 @@ from ._permit import Permit
 
 TRAILER_KEY = "ucrpc-trailer"
 # These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`.
-_OWN_KEYS = (TRAILER_KEY, "ucrpc-claim")
+_OWN_KEYS = (TRAILER_KEY, "ucrpc-claim", FILE_KEY)
 
 
 class ServerCall(Received):
@@ -119,9 +119,10 @@ class ServerCall(Received):
         if attachment is not None or self._is_plain:
             check_no_arrays(arrays or (self.response[1] and not self._is_plain))
         if isinstance(attachment, File):
-            self.reading = self.request.read_file(attachment._for_reading())
+            is_on_loop = runs_on_loop()
+            self.reading = self.request.read_file(attachment._for_reading(), is_on_loop)
             self.response[1].clear()
-            if not runs_on_loop():
+            if not is_on_loop:
                 self._finish_reading()
         elif attachment is not None:
             self.reading = None
@@ -156,7 +157,10 @@ class ServerCall(Received):
         if self.response is None:
             return None
         self._finish_reading()
-        return with_description(*self.response, self._is_plain and len(self.response[1]) == 1)
+        metadata, arrays = self.response
+        if self._is_plain and not _ndarrays.total_bytes(arrays) and FILE_KEY.encode() in dict(self.request.metadata):
+            metadata = metadata | {FILE_KEY: "empty"}
+        return with_description(metadata, arrays, self._is_plain and len(arrays) == 1)
 
     def copy_result(self) -> None:
         if result := self.result:

@@ -59,8 +59,9 @@ class Context(CurrentCall):
         """Adds metadata, and either arrays or an attachment, to the response. Nothing is sent if the handler raises.
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
-        A tensor on a GPU is cloned there, on the current stream. A `File` is read now. On a loop, one that is
-        remote or not cached is read while other tasks run, and before an interceptor around the handler ends.
+        A tensor on a GPU is cloned there, on the current stream. A `File` is read now. A loop waits up to 200 ms
+        for its disk. After that, other tasks run, and the call fails with `Aborted` if the file may have been written
+        before the read has ended. With `allow_changes`, a loop does not wait, and later writes may be sent.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """

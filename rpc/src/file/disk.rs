@@ -1,18 +1,16 @@
 //! The system calls for ranges of files, and their errors. All of them may block, unless they say otherwise.
 
 use std::borrow::Borrow;
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io::{self, ErrorKind, Write};
-use std::ops::{Deref, Range};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::ops::Deref;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rustix::fs::{Mode, OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
-use ucrpc_transport::__private::gather::Memory;
-use ucrpc_transport::__private::os::{self, DiskKind};
+use ucrpc_transport::__private::os;
 
 use crate::{Code, Status};
 
@@ -42,7 +40,7 @@ pub(super) fn failed(action: &str, error: io::Error) -> Status {
 }
 
 /// As [`failed`], for a read or write of `file`.
-fn transfer_failed(action: &str, file: &File, error: io::Error) -> Status {
+pub(super) fn transfer_failed(action: &str, file: &File, error: io::Error) -> Status {
     if error.kind() == ErrorKind::InvalidInput && os::is_direct(file) {
         let text =
             format!("cannot {action} the file, because O_DIRECT needs aligned blocks: open it without that flag");
@@ -62,125 +60,6 @@ pub(super) fn open(path: &Path, flags: OFlags) -> Result<File, Errno> {
     }?;
     fcntl_setfl(&file, OFlags::empty())?;
     Ok(file.into())
-}
-
-/// What tells one version of a file from the next. The time of the last change of its status would also count a rename over its path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Version {
-    size: u64,
-    modified: (i64, i64),
-    inode: u64,
-}
-
-impl Version {
-    fn of(metadata: &Metadata) -> Self {
-        Self { size: metadata.len(), modified: (metadata.mtime(), metadata.mtime_nsec()), inode: metadata.ino() }
-    }
-
-    fn now(file: &File) -> Result<Self, Status> {
-        Ok(Self::of(&file.metadata().map_err(|error| failed("read", error))?))
-    }
-}
-
-/// Bytes that a file had when the reading began.
-#[derive(Debug, Clone)]
-pub(crate) struct Span {
-    pub(crate) bytes: Range<u64>,
-    /// `None` for a device, and for a file without a size.
-    version: Option<Version>,
-    /// A read fails unless the file still has that version.
-    is_compared: bool,
-}
-
-impl Span {
-    /// Returns the bytes from `start` to `end`, or to the file's end, if the file has all of them.
-    pub(super) fn find(file: &File, start: u64, end: Option<u64>, is_compared: bool) -> Result<Self, Status> {
-        if let Some(end) = end.filter(|end| *end < start) {
-            return Err(Status::invalid_argument(format!("the range {start}..{end} ends before it starts")));
-        }
-        let metadata = file.metadata().map_err(|error| failed("read", error))?;
-        // A device, a pipe and a file below /proc report a size of 0, which would pass for an empty file.
-        let hides_data = || {
-            file.read_at(&mut [0], 0).is_ok_and(|read| read > 0) && file.metadata().is_ok_and(|again| again.len() == 0)
-        };
-        if !metadata.is_file() || (metadata.len() == 0 && hides_data()) {
-            let no_size =
-                || Status::invalid_argument("this is not a regular file with a size, so its range needs an end");
-            return Ok(Self { bytes: start..end.ok_or_else(no_size)?, version: None, is_compared });
-        }
-        let (size, last) = (metadata.len(), end.unwrap_or(start));
-        if last > size {
-            return Err(Status::out_of_range(format!("the range reaches to byte {last}, and the file has {size}")));
-        }
-        Ok(Self { bytes: start..end.unwrap_or(size), version: Some(Version::of(&metadata)), is_compared })
-    }
-
-    pub(crate) fn len(&self) -> u64 {
-        self.bytes.end - self.bytes.start
-    }
-
-    /// Removes and returns the first `len` bytes.
-    pub(crate) fn split_to(&mut self, len: u64) -> Self {
-        let start = self.bytes.start;
-        self.bytes.start += len;
-        Self { bytes: start..start + len, ..self.clone() }
-    }
-
-    pub(super) fn read(&self, file: &File) -> Result<Bytes, Status> {
-        let mut memory = Memory::new(self.len() as usize);
-        match file.read_exact_at(&mut memory, self.bytes.start) {
-            Ok(()) => self.accept(file, memory),
-            Err(error) if error.kind() != ErrorKind::UnexpectedEof => Err(transfer_failed("read", file, error)),
-            Err(_) if self.version == Some(Version::now(file)?) => Err(Status::invalid_argument(
-                "the file has fewer bytes than its size says, as those below /sys do: read it yourself, and send the bytes",
-            )),
-            Err(_) => Err(shrunk(self.bytes.end)),
-        }
-    }
-
-    /// Returns `None` instead of waiting for a disk of this `kind`. With `must_try`, it risks the wait if a local disk cannot tell.
-    pub(super) fn read_cached(&self, file: &File, kind: DiskKind, must_try: bool) -> Option<Result<Bytes, Status>> {
-        match self.version.map(|_| kind)? {
-            DiskKind::Other => None,
-            DiskKind::Memory => Some(self.read(file)),
-            DiskKind::Local => {
-                let mut memory = Memory::new(self.len() as usize);
-                match os::read_cached(file, &mut memory, self.bytes.start) {
-                    Some(is_read) => is_read.then(|| self.accept(file, memory)),
-                    None => must_try.then(|| self.read(file)),
-                }
-            }
-        }
-    }
-
-    /// A write sets the file's time before it changes a byte, so a block that passes this has no byte of a later write.
-    fn accept(&self, file: &File, memory: Memory) -> Result<Bytes, Status> {
-        if let Some(first) = self.version.filter(|_| self.is_compared) {
-            let now = Version::now(file)?;
-            if now.size < first.size {
-                return Err(shrunk(first.size));
-            }
-            if now != first {
-                return Err(Status::aborted(
-                    "the file has changed while it was read: try again, and replace files by a rename. \
-                     If it may change, as a log does, its sender must set `allow_changes`",
-                ));
-            }
-        }
-        Ok(Bytes::from_owner(Block(memory)))
-    }
-}
-
-fn shrunk(end: u64) -> Status {
-    Status::data_loss(format!("the file has shrunk while it was read, and now ends before byte {end}"))
-}
-
-struct Block(Memory);
-
-impl AsRef<[u8]> for Block {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
 }
 
 /// Fails if writes from `offset` on would land elsewhere. Linux ignores the offset of a write to a file that is open for appending.

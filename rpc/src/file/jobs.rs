@@ -6,6 +6,7 @@ use std::fs::File;
 use std::hash::{BuildHasher, Hash};
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
@@ -37,10 +38,16 @@ pub fn run_file_jobs_with(runner: fn(FileJob)) {
     RUNNER.get_or_init(|| runner);
 }
 
+pub(super) fn is_simulated() -> bool {
+    RUNNER.get().is_some()
+}
+
 struct Device {
     disk: Disk,
     kind: OnceLock<DiskKind>,
     threads: BlockingPool,
+    /// Someone has given up waiting for a job, and none has ended since.
+    is_stalled: AtomicBool,
     names: [Mutex<()>; NAME_LOCKS],
 }
 
@@ -68,12 +75,13 @@ impl Disk {
         }
         let threads = BlockingPool::lasting("ucrpc-file", THREADS);
         let names = [const { Mutex::new(()) }; NAME_LOCKS];
-        known.push_mut(Arc::new(Device { disk: self, kind: OnceLock::new(), threads, names })).clone()
+        let (kind, is_stalled) = Default::default();
+        known.push_mut(Arc::new(Device { disk: self, kind, threads, is_stalled, names })).clone()
     }
 
     /// What [`Self::learn`] has found. A simulation must see every job, and must not depend on the page cache.
     pub(super) fn kind(self) -> DiskKind {
-        self.device().kind.get().copied().filter(|_| RUNNER.get().is_none()).unwrap_or(DiskKind::Other)
+        self.device().kind.get().copied().filter(|_| !is_simulated()).unwrap_or(DiskKind::Other)
     }
 
     /// Finds the kind of this disk from one of its files. This may block.
@@ -83,6 +91,15 @@ impl Disk {
         if device.kind.get().is_none() && file.metadata().is_ok_and(|it| it.is_file()) {
             _ = device.kind.set(os::disk_kind(file));
         }
+    }
+
+    /// Returns true from [`Self::note_stall`] until the next job of this disk ends.
+    pub(super) fn is_stalled(self) -> bool {
+        self.device().is_stalled.load(Relaxed)
+    }
+
+    pub(super) fn note_stall(self) {
+        self.device().is_stalled.store(true, Relaxed);
     }
 
     /// Runs `work` while no other thread of the process does so for this `name`.
@@ -98,7 +115,7 @@ impl Disk {
         let busy = device.clone();
         let job = move || {
             work();
-            drop(busy);
+            busy.is_stalled.store(false, Relaxed);
         };
         if let Err(refused) = device.threads.spawn(job) {
             log!(error, error = %refused.error, "cannot start a thread for files");

@@ -12,6 +12,7 @@ use rustix::io::Errno;
 use ucrpc_transport::__private::os;
 
 use super::disk::{self, SharedFile};
+use super::duplicate::duplicate_unlocked;
 use super::jobs::{Disk, Job};
 use super::replace::{Refusal, Replacement, existing, folder_of};
 use crate::Status;
@@ -44,6 +45,8 @@ enum Ending {
     Nothing,
     /// The descriptor is ours, so only we can see an error of its closing. The folder is there if the file may be new.
     Close(Option<File>),
+    /// The descriptor is a duplicate of the program's, and closing it could consume an error that the program would have seen.
+    CloseDuplicate,
     Replace(Replacement),
 }
 
@@ -89,13 +92,13 @@ impl FileTarget {
 
     /// A target with a descriptor of its own.
     pub(crate) fn duplicating(file: &File, offset: u64) -> Result<Self, Status> {
-        if os::holds_record_lock(file) {
+        let Some(file) = duplicate_unlocked(file)? else {
             return Err(Status::failed_precondition(
                 "`write_to` closes a duplicate of the file, which would release this process's lock on it: \
                  write `save_to(FileTarget::at(file, offset))` with an `Arc<File>`",
             ));
-        }
-        Ok(Self { ending: Ending::Close(None), ..Self::at(file.try_clone()?, offset) })
+        };
+        Ok(target_of_duplicate(file, Some(offset)))
     }
 
     /// Makes each further write, and the rename, depend on `check`.
@@ -145,6 +148,9 @@ impl FileTarget {
                     disk::check_close(&file)?;
                     folder.iter().try_for_each(sync)
                 }
+                // Under a lock, the duplicate stays open, and the program's own close reports the error.
+                Ending::CloseDuplicate if os::holds_record_lock(&*file) => sync(&file),
+                Ending::CloseDuplicate => sync(&file).and_then(|()| disk::check_close(&file)),
                 Ending::Replace(replacement) => {
                     drop(file);
                     replacement.complete(syncs, &|| check_all(&checks, is_wanted))
@@ -160,8 +166,13 @@ fn check_all(checks: &[CallCheck], is_wanted: &dyn Fn() -> bool) -> Result<(), S
 }
 
 /// A target that writes at `offset`, or else at the position of `file`.
-pub fn target_of(file: SharedFile, offset: Option<u64>) -> FileTarget {
+fn target_of(file: SharedFile, offset: Option<u64>) -> FileTarget {
     FileTarget { disk: Disk::of(&file), file, offset, ending: Ending::Nothing, syncs: false, checks: Vec::new() }
+}
+
+/// A target that writes at `offset`, or else at the position of `file`, which stands for a descriptor of the program.
+pub fn target_of_duplicate(file: SharedFile, offset: Option<u64>) -> FileTarget {
+    FileTarget { ending: Ending::CloseDuplicate, ..target_of(file, offset) }
 }
 
 /// Makes the writes of `target`, and its rename, depend on `check`.

@@ -12,10 +12,7 @@ use prost::Message;
 use super::messages::Streaming;
 use super::source::Beside;
 use crate::Status;
-use crate::file::{Charge, FileRange, FileTarget, Job, Share, Span};
-
-/// The bytes of a file in one message. The default window holds four blocks, so reading, sending and writing overlap.
-const BLOCK: u64 = 512 << 10;
+use crate::file::{BLOCK, Charge, Contents, FileRange, FileTarget, Job, Share, Span};
 
 /// The most blocks that one stream reads at once, however large its window is.
 const READS: usize = 16;
@@ -32,8 +29,9 @@ impl FileRange {
     ///
     /// The stream ends with one of the errors of [`Self::read`] if it cannot deliver the whole range.
     pub fn into_stream<T: Default>(self) -> Streaming<T> {
+        let (share, waiting, reads, unconfirmed, last) = Default::default();
         let mut blocks =
-            Blocks { range: self, unread: Unread::Unknown(None), share: None, waiting: None, reads: VecDeque::new() };
+            Blocks { range: self, unread: Unread::Unknown(None), share, waiting, reads, unconfirmed, last };
         Streaming::attaching(move |beside, cx| {
             blocks.poll_next(beside, cx).map_ok(|block| {
                 beside.attachment = block.into();
@@ -51,6 +49,10 @@ struct Blocks {
     /// The wait for the client's share, before the next read.
     waiting: Option<Pin<Box<dyn Future<Output = Charge> + Send>>>,
     reads: VecDeque<(Job<Bytes>, Option<Charge>)>,
+    /// The whole range, if its blocks are one version only once that is confirmed.
+    unconfirmed: Option<Span>,
+    /// The last block waits for the confirmation, so that a reader who counts the bytes gets all of them only if they are right.
+    last: Option<(Bytes, Job<Option<Span>>)>,
 }
 
 /// The bytes whose read has not begun.
@@ -63,26 +65,42 @@ enum Unread {
 impl Blocks {
     fn poll_next(&mut self, beside: &Beside<'_>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
         if let Unread::Unknown(job) = &mut self.unread {
-            self.unread = Unread::Known(ready!(Pin::new(job.get_or_insert_with(|| self.range.find())).poll(cx))?);
+            let span = ready!(Pin::new(job.get_or_insert_with(|| self.range.find(true))).poll(cx))?;
+            self.unconfirmed = span.has_parts().then(|| span.clone());
+            self.unread = Unread::Known(span);
             let client = beside.destination.and_then(|stream| stream.table.file_client());
             self.share = client.map(|client| self.range.share_of(client));
+        }
+        if self.last.is_some() {
+            return self.poll_last(cx);
         }
         // A block that had to wait for the window would keep the client's share from its other streams, which the client may read first.
         let room = beside.destination.map_or(BLOCK, |stream| stream.room(cx));
         self.start_reads(room, cx);
 
+        let has_begun_all = matches!(&self.unread, Unread::Known(rest) if rest.bytes.is_empty());
         let Some((read, _)) = self.reads.front_mut() else {
-            return if matches!(&self.unread, Unread::Known(rest) if rest.bytes.is_empty()) {
-                Poll::Ready(None)
-            } else {
-                Poll::Pending
-            };
+            return if has_begun_all { Poll::Ready(None) } else { Poll::Pending };
         };
         let block = ready!(Pin::new(read).poll(cx))?;
-        Poll::Ready(Some(Ok(match self.reads.pop_front() {
+        let block = match self.reads.pop_front() {
             Some((_, Some(charge))) => charge.attach_to(block),
             _ => block,
-        })))
+        };
+        let Some(span) = self.unconfirmed.take_if(|_| has_begun_all && self.reads.is_empty()) else {
+            return Poll::Ready(Some(Ok(block)));
+        };
+        self.last = Some((block, self.range.confirm(span)));
+        self.poll_last(cx)
+    }
+
+    fn poll_last(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Status>>> {
+        while let Some((_, step)) = &mut self.last
+            && let Some(rest) = ready!(Pin::new(&mut *step).poll(cx))?
+        {
+            *step = self.range.confirm(rest);
+        }
+        Poll::Ready(self.last.take().map(|(block, _)| Ok(block)))
     }
 
     /// Starts reads until they fill `room`, or the client has its share.
@@ -98,22 +116,16 @@ impl Blocks {
                 let Poll::Ready(granted) = waiting.as_mut().poll(cx) else { return };
                 (charge, self.waiting) = (Some(granted), None);
             }
-            self.reads.push_back((self.range.read_block(rest.split_to(len)), charge));
+            let read = if self.unconfirmed.is_some() { FileRange::read_part } else { FileRange::read_block };
+            self.reads.push_back((read(&self.range, rest.split_to(len)), charge));
         }
     }
 }
 
-/// The error for a message that [`Streaming::save_to`] would lose. Its sender has probably put the data into it.
-pub fn unattached_message() -> Status {
-    Status::failed_precondition(
-        "a message of the stream has content but no attachment, and `write_to` writes only attachments, as `save_to` does: \
-         send the data as a file or as attachments, or read this message first",
-    )
-}
-
 impl<T: Message> Streaming<T> {
     /// Writes the attachments of all remaining messages to `target`, one after the other, and returns their length.
-    /// The messages themselves are dropped, so one with content and no attachment is an error.
+    /// The messages themselves are dropped, so one with content and no attachment is an error. So are the batches of Arrow that Python sends,
+    /// unless the stream is a single one, which is a valid file.
     ///
     /// The writes run on ucrpc's threads for files. If these are a handler's requests, nothing is written or renamed once its call is over, even if
     /// the handler goes on. [`FileRange`] has an example.
@@ -122,7 +134,7 @@ impl<T: Message> Streaming<T> {
     ///
     /// The stream's own error, or that of a write, a sync or a close: `ResourceExhausted` for a full disk, and otherwise `Internal` with the
     /// system's reason. `InvalidArgument` if the file is open for appending and does not end at the target's offset, or was opened with
-    /// `O_DIRECT`. `FailedPrecondition` for a message that would be lost. Any error cancels the call. [`FileTarget`] says what the file has then.
+    /// `O_DIRECT`. `FailedPrecondition` for a message that would be lost, and for batches. Any error cancels the call. [`FileTarget`] says what the file has then.
     ///
     /// # Cancel safety
     ///
@@ -134,18 +146,19 @@ impl<T: Message> Streaming<T> {
         let mut len = 0;
         let mut written = 0;
         let mut end = None;
+        let mut contents = Contents::default();
         let all = poll_fn(|cx| {
             loop {
                 while end.is_none() && len < WRITE_BYTES && pieces.len() < WRITE_PIECES {
                     let mut beside = Beside::default();
                     match self.poll_beside(&mut beside, cx) {
-                        Poll::Ready(Some(Ok(message))) if beside.attachment.is_empty() && message.encoded_len() > 0 => {
-                            end = Some(Err(unattached_message()));
-                        }
-                        Poll::Ready(Some(Ok(_))) => {
-                            len += beside.attachment.len();
-                            pieces.extend(beside.attachment.into_vec());
-                        }
+                        Poll::Ready(Some(Ok(message))) => match contents.check(&message, &beside.attachment) {
+                            Ok(()) => {
+                                len += beside.attachment.len();
+                                pieces.extend(beside.attachment.into_vec());
+                            }
+                            Err(status) => end = Some(Err(status)),
+                        },
                         Poll::Ready(last) => end = Some(last.transpose().map(drop)),
                         Poll::Pending => break,
                     }

@@ -33,6 +33,12 @@ pub fn watch(folder: &Path, hook: impl Fn(Step, &Path) -> Option<c_int> + Send +
     IS_WATCHING.store(true, SeqCst);
 }
 
+/// Maps a file for writing.
+pub fn map(file: &std::fs::File) -> memmap2::MmapMut {
+    // SAFETY: the test neither shrinks the file nor writes it in another way while it is mapped.
+    unsafe { memmap2::MmapMut::map_mut(file) }.unwrap()
+}
+
 fn fault(step: Step, descriptor: c_int) -> Option<c_int> {
     let mut name = [0u8; 16];
     // SAFETY: the call writes at most 16 bytes.

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Seek, Write};
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, RwLock};
 use std::task::{Context, Poll, Waker};
 use std::time::UNIX_EPOCH;
@@ -15,7 +16,7 @@ use testkit::{
 };
 use ucrpc::raw::wire::Segments;
 use ucrpc::transport::__private::os::IS_LINUX;
-use ucrpc::{CallContext, FileRange, FileTarget, GrpcCode, Reply, Server, ServerInterceptor, Status, Streaming};
+use ucrpc::{Bytes, CallContext, FileRange, FileTarget, GrpcCode, Reply, Server, ServerInterceptor, Status, Streaming};
 
 use super::system::{self, Step};
 use super::{MIB, Scene, assert_fails, content_of, file_of, joined, range};
@@ -70,6 +71,81 @@ pub fn a_stream_is_one_version_of_its_file(bed: &Bed) {
     assert!(download(part(), &rename).unwrap() == content);
 }
 
+pub fn a_write_that_sets_no_time_fails_a_reading(bed: &Bed) {
+    // A mapped page that is dirty takes writes without a fault. On tmpfs, so does one that has only been read.
+    for (root, is_old) in [(std::env::temp_dir(), true), (std::env::temp_dir(), false), ("/dev/shm".into(), true)] {
+        let Ok(folder) = tempfile::tempdir_in(&root) else { continue };
+        let (path, content) = (folder.path().join("model"), bytes_of(1, MIB + 9));
+        fs::write(&path, &content).unwrap();
+        let file = File::options().read(true).write(true).open(&path).unwrap();
+        let time = if is_old { UNIX_EPOCH } else { std::time::SystemTime::now() };
+        let (_server, client) = serve(bed, vec![block_on(FileRange::open(&path, ..)).unwrap()]);
+        assert!(joined(client.list(index(0)).blocking().unwrap()).unwrap() == content);
+
+        // Each read follows a write to all blocks.
+        let mapping = Mutex::new(system::map(&file));
+        let hidden = move || mapping.lock().unwrap().chunks_mut(MIB / 2).for_each(|it| it[0] = it[0].wrapping_add(1));
+        hidden();
+        file.set_modified(time).unwrap();
+        system::watch(folder.path(), move |step, _| (step == Step::Read).then(&hidden).and(None));
+        assert_fails(client.list(index(0)).blocking().and_then(joined), GrpcCode::Aborted, "has changed");
+        assert_fails(client.echo(index(0)).blocking(), GrpcCode::Aborted, "has changed");
+    }
+}
+
+pub fn a_file_that_nobody_writes_is_read_once(bed: &Bed) {
+    let (folder, content) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), bytes_of(1, 2 * MIB));
+    let reads = Arc::new(AtomicUsize::new(0));
+    let [large, small] = [("large", 2 * MIB), ("small", 9000)].map(|(name, len)| {
+        fs::write(folder.path().join(name), &content[..len]).unwrap();
+        let file = File::open(folder.path().join(name)).unwrap();
+        file.set_modified(UNIX_EPOCH).and_then(|()| file.sync_all()).unwrap();
+        FileRange::new(file, ..)
+    });
+    let (_server, client) = serve(bed, vec![large, small]);
+    let counted = reads.clone();
+    system::watch(folder.path(), move |step, _| (step == Step::Read).then(|| counted.fetch_add(1, SeqCst)).and(None));
+
+    assert!(joined(client.list(index(0)).blocking().unwrap()).unwrap() == content);
+    assert_eq!(reads.swap(0, SeqCst), if IS_LINUX { 4 } else { 8 });
+    assert!(client.echo(index(1)).blocking().unwrap().attachment() == &content[..9000]);
+    assert!(!IS_LINUX || reads.load(SeqCst) <= 1);
+}
+
+pub fn an_empty_file_is_confirmed_to_a_caller_that_asks(bed: &Bed) {
+    let (_server, client) = serve(bed, vec![FileRange::new(file_of(&[]), ..)]);
+    assert!(client.echo(index(0)).blocking().unwrap().metadata().is_empty());
+    let reply = client.echo(index(0)).metadata("ucrpc-file", "wanted").blocking().unwrap();
+    assert_eq!(reply.metadata().get("ucrpc-file"), Some("empty"));
+}
+
+pub fn arrows_batches_are_no_file(_: &Bed) {
+    // A stream of the IPC format with an empty schema, which is the least that Python sends for a batch.
+    let message = b"\x10\0\0\0\0\0\x0a\0\x0c\0\x06\0\x05\0\x08\0\x0a\0\0\0\0\x01\x04\0\x0c\0\0\0\x08\0\x08\0\0\0\x04\0\x08\0\0\0\x04\0\0\0\0\0\0\0";
+    let batch = Bytes::from([&b"\xff\xff\xff\xff\x30\0\0\0"[..], message, b"\xff\xff\xff\xff\0\0\0\0"].concat());
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("rows");
+    let save = |blocks: Vec<Bytes>| {
+        let blocks = Streaming::iter(blocks.into_iter().map(|block| Ok(((), block)))).attach();
+        block_on(async { blocks.save_to(FileTarget::replace(&path).await?.sync(false)).await })
+    };
+    assert_eq!(save(vec![batch.clone()]), Ok(64));
+    assert_fails(save(vec![batch.clone(); 2]), GrpcCode::FailedPrecondition, "has sent values");
+    assert!(fs::read(&path).unwrap() == batch);
+
+    // Numbers may begin and end as such a stream does.
+    let numbers = Bytes::from([-1, 8, 3, 4, -1, 0].map(i32::to_le_bytes).concat());
+    assert_eq!(save(vec![numbers; 2]), Ok(48));
+}
+
+pub fn a_lock_that_is_taken_during_a_write_stays(bed: &Bed) {
+    let (scene, file) = (Scene::new(bed), file_of(&[]));
+    let writing = scene.download(0, Some(9)).write_to(&file, 0);
+    rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    assert_eq!(block_on(writing), Ok(9));
+    assert_eq!(ucrpc::transport::__private::os::holds_record_lock(&file), IS_LINUX);
+}
+
 pub fn only_a_block_with_an_end_may_be_read_beside_writes(bed: &Bed) {
     let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, 2 * MIB));
     fs::write(folder.path().join("store"), &content).unwrap();
@@ -112,6 +188,21 @@ pub fn a_disk_that_hangs_delays_only_its_own_files(bed: &Bed) {
 
     drop(hang);
     calls.into_iter().for_each(|call| assert_eq!(block_on(call).unwrap().attachment().len(), MIB));
+}
+
+pub fn a_snapshot_that_a_write_has_overtaken_fails(_: &Bed) {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("block"), "old").unwrap();
+    let file = Arc::new(File::options().read(true).write(true).open(folder.path().join("block")).unwrap());
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    let resumed = Mutex::new(resumed);
+    system::watch(folder.path(), move |_, _| resumed.lock().unwrap().recv().ok().and(None));
+
+    // The kind of the disk is still unknown, so the read takes a thread.
+    let reading = ucrpc::raw::__private::files::snapshot(&FileRange::new(file.clone(), 0..3), None, true);
+    file.write_all_at(b"new", 0).unwrap();
+    drop(resume);
+    assert_fails(block_on(reading), GrpcCode::Aborted, "too slow");
 }
 
 pub fn a_cached_read_takes_no_other_thread(_: &Bed) {

@@ -1,9 +1,10 @@
-//! Reading without waiting for a disk, files without a name, and what else replacing a file needs.
+//! Reading without waiting for a disk, writes that a file's time would hide, files without a name, and what else replacing a file needs.
 
 use std::{
     ffi::OsStr,
     fs::File,
     io::{self, IoSliceMut},
+    ops::Range,
     os::fd::{AsFd, AsRawFd},
     path::Path,
 };
@@ -16,8 +17,15 @@ use rustix::{
 use crate::os::types::DiskKind;
 
 /// The numbers of ext4, XFS, btrfs, F2FS, ZFS and overlayfs in `statfs`.
-const LOCAL: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0x794c_7630];
+const LOCAL: [u32; 6] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, OVERLAYFS];
+const OVERLAYFS: u32 = 0x794c_7630;
 const TMPFS: u32 = 0x0102_1994;
+
+/// tmpfs, ramfs and hugetlbfs write no page back, so they never learn of a write through a mapping.
+const IN_MEMORY: [u32; 3] = [TMPFS, 0x8584_58f6, 0x9584_58f6];
+
+/// The number of `cachestat` on all architectures that we support. Linux has it since 6.5.
+const SYS_CACHESTAT: libc::c_long = 451;
 
 /// The extended attributes that hold a file's access control list.
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.nfs4_acl"];
@@ -52,8 +60,9 @@ pub fn device_near(path: &Path) -> u64 {
 }
 
 /// Opens a file for reading if the kernel has cached its whole path. Only a file system that is not [`DiskKind::Other`] never waits then.
-pub fn open_cached(path: &Path) -> Option<File> {
+pub fn open_cached(path: &Path, follows_link: bool) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
+    let flags = if follows_link { flags } else { flags | OFlags::NOFOLLOW };
     fs::openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok().map(File::from)
 }
 
@@ -66,17 +75,73 @@ pub fn disk_kind(file: impl AsFd) -> DiskKind {
     }
 }
 
-/// Fills `buffer` from the page cache, and returns false if any of the bytes is not there. `None` if the file system cannot tell, as overlayfs cannot.
-pub fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> Option<bool> {
-    // A direct read would wait for the disk in spite of the flag.
-    if is_direct(file) {
-        return Some(false);
-    }
+/// Fills `buffer` from the page cache. Returns false if any of the bytes is not there, or if the file system cannot tell, as overlayfs cannot.
+///
+/// A [direct](is_direct) file waits for its disk all the same.
+pub fn read_cached(file: &File, buffer: &mut [u8], offset: u64) -> bool {
     let len = buffer.len();
-    match rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) {
-        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::PERM) => None,
-        read => Some(read == Ok(len)),
+    rustix::io::preadv2(file, &mut [IoSliceMut::new(buffer)], offset, ReadWriteFlags::NOWAIT) == Ok(len)
+}
+
+/// Waits for the buffered writes to the file that are in progress, which hold the lock of its inode.
+pub fn await_writes(file: &File) {
+    // The search takes that lock. No file has data there, so it fails and moves no position.
+    _ = fs::seek(file, fs::SeekFrom::Data(i64::MAX as u64));
+}
+
+/// Makes a network file system ask its server for the file's size and time.
+pub fn refresh_status(file: &File) {
+    _ = fs::statx(file, c"", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::SIZE | StatxFlags::MTIME);
+}
+
+/// Returns true if the file's own page cache has its data. That of overlayfs belongs to another file.
+fn has_own_pages(system: u32) -> bool {
+    LOCAL.contains(&system) && system != OVERLAYFS
+}
+
+/// Whether no page of the range is dirty. `None` if the kernel does not tell, as newer ones do only to a user who owns or may write the file.
+pub fn is_clean(file: &File, range: &Range<u64>) -> Option<bool> {
+    fs::fstatfs(file).ok().filter(|it| has_own_pages(it.f_type as u32))?;
+    let (range, mut counts) = ([range.start, range.end - range.start], [0_u64; 5]);
+    // SAFETY: the descriptor is open, and the arrays have the layouts of `cachestat_range` and `cachestat`.
+    let result = unsafe { libc::syscall(SYS_CACHESTAT, file.as_raw_fd(), range.as_ptr(), counts.as_mut_ptr(), 0) };
+    let [_, dirty, ..] = counts;
+    (result == 0).then_some(dirty == 0)
+}
+
+/// Returns true if no buffered write that began before this call is in progress, and each later write to the range sets the file's time.
+///
+/// A write through a mapping does that only if its page is clean. If the kernel does not tell which are, this writes the dirty ones back.
+pub fn time_shows_writes(file: &File, range: &Range<u64>) -> bool {
+    let Some(system) = fs::fstatfs(file).ok().map(|it| it.f_type as u32).filter(|it| !IN_MEMORY.contains(it)) else {
+        return false;
+    };
+    await_writes(file);
+    if let Some(is_clean) = is_clean(file, range) {
+        return is_clean;
     }
+    // A sync would consume an error of the program's own writes to this descriptor.
+    if !fs::fcntl_getfl(file).is_ok_and(|flags| flags & OFlags::RWMODE == OFlags::RDONLY) {
+        return false;
+    }
+    if !has_own_pages(system) {
+        return matches!(fs::fdatasync(file), Ok(()) | Err(Errno::INVAL | Errno::ROFS));
+    }
+    // Unlike `fdatasync`, this does not flush the disk's cache.
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
+    let (start, len) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+    // SAFETY: the descriptor is open, and the call touches no memory.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) == 0 }
+}
+
+/// Returns false if this process has no shared, writable mapping of a file with this inode number.
+pub fn may_write_by_mapping(inode: u64) -> bool {
+    let inode = inode.to_string();
+    let writes = |line: &str| {
+        let mut columns = line.split_ascii_whitespace();
+        columns.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s')) && columns.nth(2) == Some(&inode)
+    };
+    std::fs::read("/proc/self/maps").map_or(true, |maps| String::from_utf8_lossy(&maps).lines().any(writes))
 }
 
 /// Returns true if the file was opened with `O_DIRECT`.

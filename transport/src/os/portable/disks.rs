@@ -1,6 +1,6 @@
 //! POSIX has no read that refuses to wait, no file without a name, and no way for a process to find its own locks.
 
-use std::{ffi::OsStr, fs::File, io, os::fd::AsFd, path::Path};
+use std::{ffi::OsStr, fs::File, io, ops::Range, os::fd::AsFd, path::Path};
 
 use rustix::fs::Mode;
 
@@ -15,7 +15,7 @@ pub fn device_near(_: &Path) -> u64 {
     0
 }
 
-pub fn open_cached(_: &Path) -> Option<File> {
+pub fn open_cached(_: &Path, _: bool) -> Option<File> {
     None
 }
 
@@ -23,8 +23,24 @@ pub fn disk_kind(_: impl AsFd) -> DiskKind {
     DiskKind::Other
 }
 
-pub fn read_cached(_: &File, _: &mut [u8], _: u64) -> Option<bool> {
+pub fn read_cached(_: &File, _: &mut [u8], _: u64) -> bool {
+    false
+}
+
+pub fn await_writes(_: &File) {}
+
+pub fn refresh_status(_: &File) {}
+
+pub fn is_clean(_: &File, _: &Range<u64>) -> Option<bool> {
     None
+}
+
+pub fn time_shows_writes(_: &File, _: &Range<u64>) -> bool {
+    false
+}
+
+pub fn may_write_by_mapping(_: u64) -> bool {
+    true
 }
 
 pub fn is_direct(_: &File) -> bool {

@@ -1,11 +1,7 @@
-//! Checks a stream of Arrow's IPC format before pyarrow reads it.
+//! Checks a stream of Arrow's IPC format before pyarrow reads it, and tells such a stream from a block of a file.
 //!
 //! pyarrow can validate a batch only after it has read it. This refuses whatever would let that reading take far more memory than the
 //! stream has, or work on the unchecked data. The numbers of the fields are those of `Message.fbs` and `Schema.fbs` in Arrow's format.
-
-use pyo3::{prelude::*, types::PyBytes};
-
-use crate::{errors::invalid, memory::export::with_bytes};
 
 type Checked<T> = Result<T, &'static str>;
 
@@ -176,7 +172,11 @@ fn check_message(metadata: &[u8]) -> Checked<usize> {
 }
 
 /// Returns the first message if the stream has exactly two, which for a valid one are a schema and a batch.
-fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
+///
+/// # Errors
+///
+/// The reason why pyarrow must not read these bytes.
+pub fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
     let mut rest = stream;
     let mut messages = 0;
     let mut first = None;
@@ -201,14 +201,4 @@ fn check_stream(stream: &[u8]) -> Checked<Option<&[u8]>> {
 pub(crate) fn is_whole_stream(bytes: &[u8]) -> bool {
     let before_end = bytes.strip_suffix(&[0; 4]).and_then(|rest| rest.strip_suffix(&CONTINUATION));
     before_end.is_some_and(|messages| !messages.is_empty() && check_stream(messages).is_ok())
-}
-
-/// Raises `ValueError` with the reason unless pyarrow may read these bytes. Returns the message of their schema if that has at most
-/// `max_schema` bytes, and one message follows it.
-#[pyfunction]
-pub(crate) fn check_arrow<'py>(stream: &Bound<'py, PyAny>, max_schema: usize) -> PyResult<Option<Bound<'py, PyBytes>>> {
-    with_bytes(stream, |bytes| {
-        let schema = check_stream(bytes).map_err(invalid)?.filter(|schema| schema.len() <= max_schema);
-        Ok(schema.map(|schema| PyBytes::new(stream.py(), schema)))
-    })?
 }
