@@ -2,7 +2,11 @@
 
 use std::{mem, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
+use pyo3::{
+    IntoPyObjectExt,
+    prelude::*,
+    pybacked::{PyBackedBytes, PyBackedStr},
+};
 use ucrpc::{
     Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status, Streaming,
     raw::{
@@ -34,6 +38,8 @@ pub(crate) struct Options<'py> {
     pub(crate) idle_timeout: Option<f64>,
     metadata: Entries,
     key: Option<PyBackedBytes>,
+    server: Option<PyBackedStr>,
+    request_id: Option<PyBackedStr>,
     repeatable: Option<bool>,
     protection: Option<Protection>,
     send: Vec<Bound<'py, PyAny>>,
@@ -114,7 +120,10 @@ impl<Req, Resp> Prepared<Req, Resp> {
         };
         // gRPC writes a method as /package.Service/Method. No service's name has a slash.
         let service = service.strip_prefix('/').unwrap_or(service);
-        let call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
+        let mut call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
+        if let Some(id) = parent.and_then(Request::inherited_id) {
+            call = call.request_id(id);
+        }
         let inherited = parent.map_or(Inherited::NONE, Request::inherited);
         let trace = parent.and_then(Request::traced_metadata);
         Ok(Self {
@@ -144,6 +153,12 @@ impl<Req, Resp> Prepared<Req, Resp> {
         }
         if let Some(key) = &options.key {
             self.call = self.call.key(key);
+        }
+        if let Some(server) = &options.server {
+            self.call = self.call.server(&**server);
+        }
+        if let Some(id) = &options.request_id {
+            self.call = self.call.request_id(&**id);
         }
         if let Some(repeatable) = options.repeatable {
             self.call = self.call.repeatable(repeatable);

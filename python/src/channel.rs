@@ -12,6 +12,7 @@ use crate::{
     batches,
     call::{Options, Prepared, split_message, to_scheme},
     cancel_scope::CancelScope,
+    cluster,
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     item::Item,
@@ -96,7 +97,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
 
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Channel {
-    inner: ucrpc::Channel,
+    pub(crate) inner: ucrpc::Channel,
     places: Places,
     scope: CancelScope,
     /// The server of calls whose statistics name none, which are those outside a cluster.
@@ -172,6 +173,11 @@ impl Channel {
     fn connected(&self) -> Op {
         let (channel, watch) = (self.inner.clone(), self.scope.watch());
         Op::new(async move { watch.guard(pin!(channel.connected())).await.map(|()| None::<bool>) })
+    }
+
+    fn servers(&self) -> Op {
+        let (channel, watch) = (self.inner.clone(), self.scope.watch());
+        Op::new(async move { watch.guard(pin!(cluster::servers(channel))).await })
     }
 
     /// Named as the schemes of addresses.

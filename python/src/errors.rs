@@ -61,7 +61,7 @@ pub(crate) fn read_details(entries: Entries) -> Vec<(String, Vec<u8>)> {
 pub(crate) fn to_exception(py: Python<'_>, status: &Status) -> PyErr {
     let text = if status.message().is_empty() { status.code().description() } else { status.message() };
     let entries = to_entries(py, status.metadata());
-    let parts = (status.kind() as u8, status.code().to_wire(), text, entries, status.did_not_run());
+    let parts = (status.kind() as u8, status.code().to_wire(), text, entries, status.did_not_run(), status.server());
     let errors = py.import("ucrpc._core._errors");
     match errors.and_then(|errors| crate::callback::call(&errors.getattr("from_status")?, parts)) {
         Ok(exception) => PyErr::from_value(exception),

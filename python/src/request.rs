@@ -52,6 +52,7 @@ pub(crate) struct Request {
     message: Bytes,
     attachment: Bytes,
     metadata: Metadata,
+    request_id: Option<Arc<str>>,
     peer: Peer,
     stopping: Option<Mutex<Stopping>>,
     inherited: Inherited,
@@ -84,6 +85,7 @@ impl Request {
             message: arrival.message,
             attachment: Bytes::new(),
             metadata: Metadata::new(),
+            request_id: None,
             peer,
             stopping: None,
             inherited: Inherited::NONE,
@@ -101,6 +103,7 @@ impl Request {
         let mut request = Self::new(id, arrival, context.peer().clone(), exchange);
         request.attachment = context.take_attachment();
         request.metadata = context.metadata().clone();
+        request.request_id = context.request_id().map(Arc::from);
         request.caller = own_calls::claim_in(&request.metadata);
         request.stopping = Some(Mutex::new(context.stopping()));
         request.inherited = context.inherited();
@@ -112,7 +115,12 @@ impl Request {
         if self.is_done.load(Relaxed) { Inherited::NONE } else { self.inherited }
     }
 
-    /// The metadata, if those calls inherit a trace. It may have W3C's trace context.
+    /// The request id of the calls that the handler makes.
+    pub(crate) fn inherited_id(&self) -> Option<Arc<str>> {
+        self.request_id.clone().filter(|_| !self.is_done.load(Relaxed))
+    }
+
+    /// The metadata, if the calls that the handler makes inherit a trace. It may have W3C's trace context.
     pub(crate) fn traced_metadata(&self) -> Option<Metadata> {
         self.inherited().trace.map(|_| self.metadata.clone())
     }
@@ -140,6 +148,7 @@ impl Request {
         attachment: Vec<Bound<'_, PyAny>>,
         timeout: Option<f64>,
         identity: Option<String>,
+        request_id: Option<&str>,
     ) -> PyResult<Self> {
         let mut context = CallContext::default().with_attachment(pieces(&attachment)?.concat());
         if let Some(identity) = identity {
@@ -148,6 +157,7 @@ impl Request {
         let arrival = Arrival { method: 0, message: Bytes::new(), messages: None, batches: None };
         let mut request = Self::of_call(0, arrival, &mut context, Arc::default());
         request.metadata = to_metadata(&metadata)?;
+        request.request_id = request_id.map(Arc::from);
         if let Some(timeout) = timeout {
             request.inherited.deadline = Deadline::after(Instant::now(), to_duration(timeout)?);
         }
@@ -167,6 +177,11 @@ impl Request {
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> ReceivedEntries<'py> {
         to_entries(py, &self.metadata)
+    }
+
+    #[getter]
+    fn request_id(&self) -> Option<&str> {
+        self.request_id.as_deref()
     }
 
     /// The bytes of a response that the transport will probably take at once. UCX could go on reading a region's memory later.

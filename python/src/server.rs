@@ -7,11 +7,12 @@ use std::{
 };
 
 use pyo3::prelude::*;
-use ucrpc::{ServeError, transport::ListenConfig};
+use ucrpc::{Relay, ServeError, transport::ListenConfig};
 use ucrpc_http::Http;
 
 use crate::{
     batches,
+    channel::Channel,
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     host::Host,
@@ -48,6 +49,7 @@ pub(crate) struct Settings {
     http: bool,
     pages: bool,
     grpc: bool,
+    route_by: Option<String>,
 }
 
 #[pyclass(frozen, module = "ucrpc._native")]
@@ -56,7 +58,33 @@ pub(crate) struct Server {
     running: Mutex<Option<Arc<ucrpc::Server>>>,
     #[pyo3(get)]
     addresses: Vec<String>,
+    readiness: Mutex<Readiness>,
     _places: Arc<Places>,
+}
+
+/// Health checks pass only while neither the program nor a broken load objects.
+#[derive(Default)]
+struct Readiness {
+    is_withdrawn: bool,
+    is_poisoned: bool,
+}
+
+impl Server {
+    fn change_readiness(&self, change: impl FnOnce(&mut Readiness)) {
+        let mut readiness = lock(&self.readiness);
+        change(&mut readiness);
+        let is_ready = !(readiness.is_withdrawn || readiness.is_poisoned);
+        lock(&self.running).iter().for_each(|server| server.set_ready(is_ready));
+    }
+}
+
+/// Relays to `channel`. The entry `route_by` of a call's metadata becomes its key.
+fn relay(channel: &Channel, route_by: Option<String>) -> Relay {
+    let relay = Relay::new(channel.inner.clone());
+    match route_by {
+        Some(name) => relay.key(move |context| context.metadata().get(&name)),
+        None => relay,
+    }
 }
 
 #[pymethods]
@@ -68,6 +96,7 @@ impl Server {
         settings: Settings,
         services: Vec<(String, Vec<Declaration>)>,
         authenticator: Option<(usize, Py<Inbox>)>,
+        fallback: Option<&Channel>,
         host: Option<PyRef<'_, Host>>,
     ) -> PyResult<Self> {
         let max_frame = settings.max_message.min(limits::MAX_FRAME);
@@ -88,6 +117,9 @@ impl Server {
         }
         for (name, methods) in services {
             builder = builder.service(PythonService::new(name, methods));
+        }
+        if let Some(channel) = fallback {
+            builder = builder.fallback(relay(channel, settings.route_by));
         }
         if let Some((method, inbox)) = authenticator {
             let queue = inbox.get().0.clone();
@@ -117,12 +149,15 @@ impl Server {
         })?;
         let addresses: Vec<_> = server.addresses().iter().map(ToString::to_string).collect();
         let _places = Places::of(&addresses).serve();
-        Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses, _places })
+        Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses, readiness: Mutex::default(), _places })
     }
 
-    /// Sets what the health checks say.
     fn set_ready(&self, ready: bool) {
-        lock(&self.running).iter().for_each(|server| server.set_ready(ready));
+        self.change_readiness(|readiness| readiness.is_withdrawn = !ready);
+    }
+
+    fn set_poisoned(&self, is_poisoned: bool) {
+        self.change_readiness(|readiness| readiness.is_poisoned = is_poisoned);
     }
 
     fn shutdown(&self, grace: f64) -> PyResult<Op> {

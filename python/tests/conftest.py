@@ -1,11 +1,14 @@
 """The tests run against the installed package. `xtask/scripts/python.sh` builds it and the Rust peers."""
 
 import inspect
+import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -28,7 +31,7 @@ os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = str(HERE.parent / "target/hypothesi
 sys.path.insert(0, _generated.name)
 os.environ["PYTHONPATH"] = os.pathsep.join([_generated.name, str(HERE), *filter(None, [os.environ.get("PYTHONPATH")])])
 
-from support import Child, listen_address, start_server  # noqa: E402
+from support import PATIENCE, Child, listen_address, start_server, until  # noqa: E402
 
 
 def pytest_unconfigure() -> None:
@@ -77,3 +80,30 @@ def child(transport: str) -> Iterator[Child]:
     """A server with async handlers in a process of its own, which the test may pause or kill."""
     with start_server("async", listen_address(transport)) as server:
         yield server
+
+
+def _is_healthy(etcd: str) -> bool:
+    try:
+        with urllib.request.urlopen(f"http://{etcd}/health", timeout=PATIENCE) as response:
+            return bool(json.load(response)["health"] == "true")
+    except OSError:
+        return False
+
+
+@pytest.fixture
+def etcd(tmp_path: Path) -> Iterator[str]:
+    """The host and port of an etcd that is ready for writes."""
+    # A socket that is bound and does not listen keeps its port from others, and lets etcd have it.
+    with socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        place = f"127.0.0.1:{reserved.getsockname()[1]}"
+
+        urls = [f"--{use}-client-urls=http://{place}" for use in ("listen", "advertise")]
+        command = ["etcd", f"--data-dir={tmp_path}/etcd", "--listen-peer-urls=http://127.0.0.1:0", *urls]
+        with subprocess.Popen(command) as process:
+            try:
+                until(lambda: _is_healthy(place))
+                yield place
+            finally:
+                process.kill()

@@ -6,9 +6,6 @@ import concurrent.futures
 import http.client
 import json
 import socket
-import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -82,23 +79,6 @@ def change(etcd: str, action: str, **fields: str) -> bool:
         return False
     finally:
         connection.close()
-
-
-@pytest.fixture
-def etcd(tmp_path: Path) -> Iterator[str]:
-    # A socket that is bound and does not listen keeps its port from others, and lets etcd have it.
-    with socket.socket() as reserved:
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        place = f"127.0.0.1:{reserved.getsockname()[1]}"
-
-        urls = [f"--{use}-client-urls=http://{place}" for use in ("listen", "advertise")]
-        command = ["etcd", f"--data-dir={tmp_path}/etcd", "--listen-peer-urls=http://127.0.0.1:0", *urls]
-        with subprocess.Popen(command) as process:
-            try:
-                yield place
-            finally:
-                process.kill()
 
 
 def test_channels_follow_the_leader_of_an_election(etcd: str) -> None:

@@ -7,6 +7,7 @@ from ._client._async_channel import AsyncChannel
 from ._client._async_stream import AsyncStream
 from ._client._blocking_channel import Channel, Stream
 from ._client._channel_options import ChannelOptions
+from ._client._cluster import Registration, ServerInfo, register
 from ._client._interceptors import ClientCall
 from ._client._stats import ChannelStats
 from ._codec._method import Method
@@ -71,11 +72,13 @@ __all__ = [
     "OutOfRange",
     "PermissionDenied",
     "Region",
+    "Registration",
     "Reply",
     "Requests",
     "ResourceExhausted",
     "RpcError",
     "Server",
+    "ServerInfo",
     "ServerOptions",
     "Service",
     "Stream",
@@ -89,6 +92,7 @@ __all__ = [
     "detached",
     "freeze",
     "future",
+    "register",
     "serve",
 ]
 

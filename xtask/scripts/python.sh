@@ -15,6 +15,7 @@
 # python.sh devices [ARGUMENT...]: runs the tests of tensors on a device there.
 # python.sh sharded [ARGUMENT...]: runs the tests of python/examples/sharded there.
 # python.sh dataloader [ARGUMENT...]: runs the programs of docs/dataloader.md there. It needs the example `files`, and a card.
+# python.sh gateway [ARGUMENT...]: after build, runs the programs of docs/gateway.md. It needs etcd, and the example `gateway`.
 # python.sh nixl-build: after build, installs that wheel and NIXL's in python/target/nixl.
 # python.sh nixl [ARGUMENT...]: runs ucrpc and NIXL in one process there. It needs a card, and conda-forge's UCX 1.22.
 # python.sh cuda-torch: after build, installs that wheel in python/target/cuda/VERSION with torch's builds for CUDA, and with
@@ -139,6 +140,10 @@ dataloader)
     cd tests
     exec "$out/torch/bin/python" -m pytest --quiet dataloader_page.py "$@"
     ;;
+gateway)
+    cd tests
+    exec "$bin/pytest" --quiet gateway_page.py "$@"
+    ;;
 nixl-build)
     python3 -m venv --clear --without-pip "$out/nixl"
     install_there() { "$bin/pip" --python "$out/nixl/bin/python" install --quiet --disable-pip-version-check --no-compile "$@"; }
@@ -179,7 +184,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
-    echo "use build, test, newest-build, newest, oldest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, nixl-build, nixl, cuda-torch, cuda, fuzz or models" >&2
+    echo "use build, test, newest-build, newest, oldest, uvloop, free-threaded, portable, torch, devices, sharded, dataloader, gateway, nixl-build, nixl, cuda-torch, cuda, fuzz or models" >&2
     exit 2
     ;;
 esac

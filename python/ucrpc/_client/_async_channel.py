@@ -20,6 +20,7 @@ from .._payload._received import Reply, unpack_response
 from ._async_stream import AsyncStream, send_all
 from ._base_channel import Caller, Producer, not_a_message
 from ._binding import Binding, Proxy
+from ._cluster import ServerInfo, to_servers
 from ._interceptors import Interception
 
 P = ParamSpec("P")
@@ -190,7 +191,14 @@ class AsyncChannel(Caller):
 
         Without this, the first calls to an `auto://` address may travel over TCP.
         """
-        await finish(self._connected())
+        await finish(self._with_token().connected())
+
+    async def servers(self) -> list[ServerInfo]:
+        """Returns the servers that the channel's list has now, whether they can be reached or not, sorted by address.
+
+        This waits for the first list, within the channel's timeout, and raises `Unavailable` if it has no server.
+        """
+        return to_servers(await finish(self._with_token().servers()))
 
     async def close(self, *, cancel: bool = False) -> None:
         """Refuses further calls. The connections close when the calls and streams in flight have ended.

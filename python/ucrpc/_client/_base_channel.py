@@ -27,6 +27,7 @@ from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response
 from ._channel_options import ChannelOptions, ChannelSettings
 from ._hooks import Hooks
+from ._relay import Upstream
 from ._renewal import keep_renewing
 from ._stats import ChannelStats
 
@@ -86,11 +87,18 @@ class Caller:
             channel.renew_running_calls(token)
         return True
 
-    def _connected(self) -> _native.Op:
-        channel = self._native or self._reopen()
+    def _with_token(self) -> _native.Channel:
+        """Returns the native channel for an operation that may connect, but is no call."""
+        channel = self._reopen()
         if self._hooks is not None:
             self._hooks.renew(channel)
-        return channel.connected()
+        return channel
+
+    def _ucrpc_upstream(self, has_keys: bool) -> Upstream:
+        """Makes this channel the `fallback` of a server."""
+        if has_keys and not (self._settings.balance or "").startswith("c_"):
+            raise ValueError('route_by needs consistent hashing: give the channel balance="c_murmurhash"')
+        return Upstream(self._reopen(), self._hooks)
 
     def _close(self, cancel: bool = False) -> None:
         self._is_closed = True

@@ -23,6 +23,7 @@ from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepa
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
 from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
+from ._cluster import ServerInfo, to_servers
 from ._interceptors import Interception
 
 P = ParamSpec("P")
@@ -341,7 +342,14 @@ class Channel(Caller):
 
         Without this, the first calls to an `auto://` address may travel over TCP.
         """
-        self._connected().wait()
+        self._with_token().connected().wait()
+
+    def servers(self) -> list[ServerInfo]:
+        """Returns the servers that the channel's list has now, whether they can be reached or not, sorted by address.
+
+        This waits for the first list, within the channel's timeout, and raises `Unavailable` if it has no server.
+        """
+        return to_servers(self._with_token().servers().wait())
 
     def close(self, *, cancel: bool = False) -> None:
         """Refuses further calls. The connections close when the calls and streams in flight have ended.

@@ -38,6 +38,8 @@ class RpcError(Exception):
     """What the handler has sent with the error."""
     did_not_run: bool
     """True if no handler can have seen the call. After a timeout it is false, because nobody knows."""
+    server: str | None = None
+    """The address of the server that the channel has called last. `None` if it has chosen none. It is never sent on."""
 
     def __init__(
         self,
@@ -187,13 +189,16 @@ class DataLoss(RpcError):
 _BY_KIND = {it._kind: it for it in RpcError.__subclasses__()}
 
 
-def from_status(kind: int, code: int, message: str, metadata: _metadata.Entries, did_not_run: bool) -> RpcError:
+def from_status(
+    kind: int, code: int, message: str, metadata: _metadata.Entries, did_not_run: bool, server: str | None
+) -> RpcError:
     """The native module calls this for each call that fails."""
     if kind == DeadlineExceeded._kind:
         # The Rust library names its own setting, which a Python program does not have.
         message = message.replace("(`ChannelBuilder::timeout`)", "(the channel's `timeout`)")
     error = _BY_KIND[kind](message, code=code, metadata=_metadata.decode(metadata))
     error.did_not_run = did_not_run
+    error.server = server
     return error
 
 

@@ -32,7 +32,7 @@ def current_request() -> _native.Request | None:
 
 
 def parent() -> _native.Request | None:
-    """The call whose handler is running, unless it is detached. Nested calls inherit its deadline and its trace."""
+    """The call whose handler is running, unless it is detached. Nested calls inherit its deadline, trace and id."""
     served = current.get()
     return None if served is None or served is _detached_from.get() else served._request
 
@@ -44,7 +44,7 @@ def is_detached() -> bool:
 
 @contextlib.contextmanager
 def detached() -> Iterator[None]:
-    """Calls and tasks that a handler starts in this block inherit neither its deadline nor its trace."""
+    """Calls and tasks that a handler starts in this block do not inherit its deadline, trace or request id."""
     token = _detached_from.set(current.get())
     try:
         yield

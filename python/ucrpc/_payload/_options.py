@@ -59,6 +59,11 @@ class StreamOptions(TypedDict, total=False):
 
     `key`: With consistent hashing, calls with the same key go to the same server.
 
+    `server`: The call goes to this server of the channel's list, and to no other. `Channel.servers` has the addresses.
+      If the list lacks it, the call fails with `Unavailable`.
+
+    `request_id`: What the handler gets as `Context.request_id`. By default, a handler's calls inherit its own.
+
     `repeatable`: The handler may run twice, so the call may be hedged, and repeated after a broken connection.
     """
 
@@ -70,6 +75,8 @@ class StreamOptions(TypedDict, total=False):
     compression: Literal["gzip", "lz4", "snappy", "zlib"] | None
     checksum: bool | Literal["message"]
     key: str | bytes | None
+    server: str | None
+    request_id: str | None
     repeatable: bool | None
 
 
@@ -164,7 +171,9 @@ class Prepared:
         "metadata",
         "protection",
         "repeatable",
+        "request_id",
         "send",
+        "server",
         "source_file",
         "target_file",
         "targets",
@@ -176,6 +185,8 @@ class Prepared:
         self.timeout = options.get("timeout")
         self.idle_timeout = options.get("idle_timeout")
         self.repeatable = options.get("repeatable")
+        self.server = options.get("server")
+        self.request_id = options.get("request_id")
         key = options.get("key")
         self.key = key.encode() if isinstance(key, str) else key
         self.protection = _protection(options) if "compression" in options or "checksum" in options else None

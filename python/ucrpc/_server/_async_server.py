@@ -83,6 +83,13 @@ class AsyncServer:
         """All addresses."""
         return self._native.addresses
 
+    def set_ready(self, is_ready: bool = True) -> None:
+        """Says to health checks whether clients should use this server. It starts ready, and serves calls either way.
+
+        After a broken load, the server is not ready until another load has succeeded, whatever this says.
+        """
+        self._native.set_ready(is_ready)
+
     def _on_readable(self) -> None:
         if self._soon is None:
             self._serve()
@@ -210,6 +217,7 @@ class AsyncServer:
         self._native.release()
         self._host.close()
         self._plain_inbox.close()
+        self._plan.release()
         for number, task in list(self._tasks.items()):
             if not task.cancelling():
                 self._cancel(number)

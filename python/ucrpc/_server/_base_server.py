@@ -7,7 +7,7 @@ import functools
 import socket
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, Protocol, TypeAlias, TypedDict, runtime_checkable
 
 from .. import _native
 from .._arrays import _device
@@ -36,12 +36,23 @@ _MAX_STREAM_THREADS = 256
 Endpoints: TypeAlias = str | socket.socket | Sequence[str | socket.socket]
 
 
+class Upstream(Protocol):
+    native: _native.Channel
+
+
+@runtime_checkable
+class Fallback(Protocol):
+    """A `Channel` or an `AsyncChannel`."""
+
+    def _ucrpc_upstream(self, has_keys: bool) -> Upstream: ...
+
+
 class ServerOptions(TypedDict, total=False):
     """The keyword arguments of servers.
 
     `workers`: How many threads run plain handlers at the same time, while others serve the connections. Default: 0. One
       thread then reads the requests and runs their handlers in order, which is quickest for short ones. Beside an event
-      loop, plain handlers always get at least one worker.
+      loop or a `fallback`, plain handlers always get at least one worker.
 
     `tls`: Serves over TLS. Clients on this host still move to shared memory.
 
@@ -68,6 +79,14 @@ class ServerOptions(TypedDict, total=False):
       server's loop, or on one that it starts for that, and the thread of a plain handler waits for it. Before the
       handler, `Context.arrays` is empty in a call that travels in pieces.
 
+    `fallback`: A channel to which the server relays all calls of services that it does not have, without decoding them
+      and without the GIL. With async handlers, the loop's thread does that between its tasks. The server keeps the
+      channel's connections until it closes. A function for its `credentials` is called each second. Relayed calls pass
+      the `authenticator`, but no Python code beyond that, so neither side may have `interceptors`.
+
+    `route_by`: The entry of a relayed call's metadata that becomes its `key`, for a channel with consistent hashing.
+      A call without that entry goes to any server.
+
     `http`: Serves health checks and metrics on the same port, without credentials.
 
     `pages`: Also serves the status pages, which show the addresses of all clients, to anybody on this host. A proxy on
@@ -87,6 +106,8 @@ class ServerOptions(TypedDict, total=False):
     authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
     reauthenticate: float | None
     interceptors: Sequence[Interceptor]
+    fallback: Fallback | None
+    route_by: str | None
     http: bool
     pages: bool
     grpc: bool
@@ -105,6 +126,8 @@ class ServerSettings:
     authenticator: object = None
     reauthenticate: float | None = 60.0
     interceptors: object = ()
+    fallback: object = None
+    route_by: str | None = None
     http: bool = False
     pages: bool = False
     grpc: bool = False
@@ -126,6 +149,20 @@ def _identity(result: object, _: ServerCall) -> bytes:
     return result.encode()
 
 
+def _upstream(options: ServerOptions) -> Upstream | None:
+    if (channel := options.get("fallback")) is None:
+        if options.get("route_by") is not None:
+            raise ValueError("route_by applies to relayed calls, so it needs fallback=channel")
+        return None
+    if not isinstance(channel, Fallback):
+        raise TypeError(f"fallback must be a channel, not {type(channel).__name__}")
+    if options.get("interceptors"):
+        raise ValueError(
+            "relayed calls would bypass the interceptors: check callers in the authenticator, or on the workers"
+        )
+    return channel._ucrpc_upstream(options.get("route_by") is not None)
+
+
 def _with_twins(handlers: list[Handler], chunked: ChunkedTransfers) -> Iterator[Handler]:
     for handler in handlers:
         yield handler
@@ -142,8 +179,9 @@ class Plan:
         check_types(self.settings, options)
         if self.settings.workers < 0:
             raise ValueError(f"a server cannot have {self.settings.workers} workers")
-        if not services:
-            raise TypeError("a server needs a service")
+        self.upstream = _upstream(options)
+        if not services and self.upstream is None:
+            raise TypeError("a server needs a service, or a fallback")
         for service in services:
             if not isinstance(service, Servable):
                 raise TypeError(f"{service!r} is neither a Service nor an instance of a generated base class")
@@ -183,14 +221,19 @@ class Plan:
 
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
         authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
-        self._native = _native.Server(self.settings, declared, authenticator, host)
+        fallback = None if self.upstream is None else self.upstream.native
+        self._native = _native.Server(self.settings, declared, authenticator, fallback, host)
         if self._gate is not None:
             self._gate.servers.add(self)
             self.set_ready(not self._gate.poisoned)
         return self._native
 
     def set_ready(self, is_ready: bool) -> None:
-        self._native.set_ready(is_ready)
+        self._native.set_poisoned(not is_ready)
+
+    def release(self) -> None:
+        """Lets go of what only a running server needs."""
+        self.upstream = None
 
     def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""

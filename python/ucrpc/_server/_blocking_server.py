@@ -46,11 +46,11 @@ class Server:
         self._released = asyncio.Event()
         if any(handler.is_async for handler in plan.handlers):
             self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))
-        elif plan.settings.workers == 0:
+        elif plan.settings.workers == 0 and plan.upstream is None:
             self._spawn(lambda: self._serve_in_order(plan))
         else:
             self._started.set_result(plan.start(lambda _: self._inbox, None))
-            plan.start_workers(self._inbox, plan.settings.workers)
+            plan.start_workers(self._inbox, max(plan.settings.workers, 1))
         wait_for(has_started)
         self._native = self._started.result()
         _open_servers.add(self)
@@ -92,6 +92,13 @@ class Server:
         """All addresses."""
         return self._native.addresses
 
+    def set_ready(self, is_ready: bool = True) -> None:
+        """Says to health checks whether clients should use this server. It starts ready, and serves calls either way.
+
+        After a broken load, the server is not ready until another load has succeeded, whatever this says.
+        """
+        self._native.set_ready(is_ready)
+
     def close(self, grace: float = GRACE) -> None:
         """Takes no new calls, gives the running ones `grace` seconds, and fails the rest.
 
@@ -126,6 +133,7 @@ class Server:
         self._started.result().release()
         self._inbox.close()
         self._plan.spare_loop.close()
+        self._plan.release()
         if (on_loop := self._on_loop) is not None:
             call_on(on_loop._loop, self._released.set)
 

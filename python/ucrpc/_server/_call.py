@@ -19,8 +19,9 @@ from .._payload._received import Contents, Received, Reply
 from ._permit import Permit
 
 TRAILER_KEY = "ucrpc-trailer"
-# These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`.
-_OWN_KEYS = (TRAILER_KEY, "ucrpc-claim", FILE_KEY)
+# These entries of a request's metadata are not the program's. The second is that of `src/own_calls.rs`, and the
+# third counts relays.
+_OWN_KEYS = (TRAILER_KEY, "ucrpc-claim", "ucrpc-hops", FILE_KEY)
 
 
 class ServerCall(Received):

@@ -18,8 +18,8 @@ class Context(CurrentCall):
     """The call that a handler serves: what the caller has sent with its message, and what to `send` back.
 
     A test can construct one to call a handler without a server, and read `sent` afterwards. `metadata`, `send`,
-    `attachment` and `timeout` are the caller's options, and `identity` is what an authenticator would have returned.
-    Inside `with cx:`, it is what `ucrpc.context()` returns.
+    `attachment`, `timeout` and `request_id` are the caller's options, and `identity` is what an authenticator would
+    have returned. Inside `with cx:`, it is what `ucrpc.context()` returns.
     """
 
     __slots__ = ("_call", "_entered")
@@ -32,10 +32,11 @@ class Context(CurrentCall):
         attachment: ArrayLike | File | None = None,
         timeout: float | None = None,
         identity: str | None = None,
+        request_id: str | None = None,
     ):
         call = Prepared({"metadata": metadata, "send": send, "attachment": attachment}, STREAM_OPTIONS)
         pieces = call.send if call.source_file is None else [call.source_file.read().wait() or b""]
-        self._request = _native.Request(call.metadata, pieces, timeout, identity)
+        self._request = _native.Request(call.metadata, pieces, timeout, identity, request_id)
         self._call = ServerCall()
         self._call.begin(self._request)
 
@@ -94,6 +95,11 @@ class Context(CurrentCall):
     def time_left(self) -> float | None:
         """Seconds until the caller's deadline, or `None` without one. Calls that the handler makes inherit it."""
         return self._request.time_left
+
+    @property
+    def request_id(self) -> str | None:
+        """The id that the caller has chosen, or its header `x-request-id`. Calls that the handler makes inherit it."""
+        return self._request.request_id
 
     @property
     def cancelled(self) -> bool:

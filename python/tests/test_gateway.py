@@ -1,0 +1,322 @@
+"""Relays, request ids, and the operations on a cluster."""
+
+import asyncio
+import contextlib
+import itertools
+import pickle
+import threading
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from google.protobuf.wrappers_pb2 import UInt32Value
+from probe_rpc import Note, ProbeClient
+from servers import Plain
+from support import PATIENCE, listen_address, run_script, start_script, start_server, until
+
+import ucrpc
+
+ANYWHERE = "tcp://127.0.0.1:0"
+
+
+class Worker:
+    def __init__(self, name: str = "worker"):
+        self.name = name
+        self.has_left = threading.Event()
+
+    def who(self) -> str:
+        return self.name
+
+    def seen(self) -> tuple[str | None, dict[str, str], str | None]:
+        cx = ucrpc.context()
+        return cx.request_id, dict(cx.metadata), cx.identity
+
+    def negate(self, state: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+        return {name: -array for name, array in state.items()}
+
+    def names(self) -> Iterator[str]:
+        try:
+            while True:
+                yield self.name
+        finally:
+            self.has_left.set()
+
+
+def serve(worker: Worker, address: str = ANYWHERE, **options: Any) -> ucrpc.Server:
+    return ucrpc.Server(address, ucrpc.Service.of(worker, "test.Worker"), **options)
+
+
+def proxy(target: str | ucrpc.Channel, **options: Any) -> Worker:
+    channel = ucrpc.Channel(target, timeout=PATIENCE) if isinstance(target, str) else target
+    return channel.proxy(Worker, "test.Worker", **options)
+
+
+def relay(target: str, address: str = ANYWHERE, **options: Any) -> ucrpc.Server:
+    return ucrpc.Server(address, fallback=ucrpc.Channel(target, timeout=PATIENCE), **options)
+
+
+@contextlib.contextmanager
+def cluster(*names: str) -> Iterator[dict[str, str]]:
+    """Gives each worker's address by its name."""
+    with contextlib.ExitStack() as stack:
+        yield {name: stack.enter_context(serve(Worker(name))).address for name in names}
+
+
+def test_each_kind_of_call_passes_a_relay(transport: str) -> None:
+    with (
+        ucrpc.Server(listen_address(transport), Plain()) as worker,
+        relay(worker.address, listen_address(transport)) as gateway,
+        ProbeClient(gateway.address, timeout=PATIENCE) as probe,
+    ):
+        sent = np.arange(12, dtype="float16").reshape(3, 4)
+        reply = probe.echo(Note(text="a"), send={"k": sent}, metadata={"trace": "t"})
+        assert (reply.message.text, reply.metadata["trace"]) == ("a", "t")
+        np.testing.assert_array_equal(reply.arrays["k"], sent, strict=True)
+
+        notes = [Note(number=number) for number in range(500)]
+        assert list(probe.count(Note(number=500))) == notes
+        assert probe.sum(notes).message.number == sum(range(500))
+        assert [it.number for it in probe.double(notes)] == list(range(0, 1000, 2))
+        assert 0 < probe.time_left(Note(), timeout=50).message.number <= 50_000
+
+        with pytest.raises(ucrpc.NotFound, match="gone") as raised:
+            probe.fail(Note(number=-5, text="gone"))
+        assert raised.value.detail(UInt32Value) == UInt32Value(value=5)
+        with pytest.raises(ucrpc.NotFound, match="late"):
+            list(probe.count(Note(number=3, text="late")))
+
+
+@pytest.mark.usefixtures("size")
+def test_named_arrays_pass_a_relay_whole_and_in_pieces(transport: str) -> None:
+    state = {f"layers.{n}": np.full((300, 1000), n, "float32") for n in range(8)}
+    with (
+        serve(Worker(), listen_address(transport)) as worker,
+        relay(worker.address, listen_address(transport)) as gateway,
+    ):
+        negated = proxy(gateway.address).negate(state)
+    assert negated.keys() == state.keys()
+    for name, array in state.items():
+        np.testing.assert_array_equal(negated[name], -array, strict=True)
+
+
+def test_a_caller_that_leaves_cancels_the_worker() -> None:
+    with serve(worker := Worker()) as server, relay(server.address) as gateway:
+        names = proxy(gateway.address).names()
+        assert next(names) == "worker"
+        del names
+        assert worker.has_left.wait(PATIENCE)
+
+
+def test_a_relay_serves_while_its_process_holds_the_gil() -> None:
+    """The gateway reads its standard input through `PyDLL`, which keeps the GIL."""
+    source = """
+        import ctypes, sys, ucrpc
+        own = ucrpc.Service("test.Own")
+
+        @own.method
+        def nothing() -> None: ...
+
+        with ucrpc.Server("tcp://127.0.0.1:0", own, fallback=ucrpc.Channel(sys.argv[1])) as server:
+            libc, line = ctypes.PyDLL(None), server.address.encode() + b"\\n"
+            sys.setswitchinterval(1000)
+            libc.write(1, line, len(line))
+            libc.getchar()
+    """
+    with serve(Worker()) as worker, start_script(source, worker.address) as gateway:
+        remote = proxy(gateway.address)
+        assert [remote.who() for _ in range(20)] == list(itertools.islice(remote.names(), 20)) == ["worker"] * 20
+
+
+def test_an_async_server_relays_beside_its_own_services() -> None:
+    async def main(target: str) -> tuple[str, str]:
+        async with (
+            ucrpc.AsyncServer(
+                ANYWHERE, ucrpc.Service.of(Worker("own"), "test.Own"), fallback=ucrpc.AsyncChannel(target)
+            ) as gateway,
+            ucrpc.AsyncChannel(gateway.address, timeout=PATIENCE) as channel,
+        ):
+            return await channel.bind("test.Own/who")(), await channel.bind("test.Worker/who")()
+
+    with serve(Worker()) as worker:
+        assert asyncio.run(main(worker.address)) == ("own", "worker")
+
+
+def test_a_worker_sees_the_gateways_current_token_and_none_of_the_callers() -> None:
+    def name(credentials: bytes, _: ucrpc.Context) -> str:
+        return credentials.decode()
+
+    token = [b"first"]
+    with serve(Worker(), authenticator=name) as worker:
+        channel = ucrpc.Channel(worker.address, credentials=lambda: token[0])
+        with ucrpc.Server(ANYWHERE, fallback=channel, authenticator=name) as gateway:
+            channel.close()
+            caller = ucrpc.Channel(gateway.address, credentials=b"ada", timeout=PATIENCE)
+            remote = proxy(caller, metadata={"authorization": "secret", "tenant": "t"}, request_id="order-17")
+            assert remote.seen() == ("order-17", {"tenant": "t"}, "first")
+            token[0] = b"second"
+            until(lambda: remote.seen()[2] == "second")
+
+
+def test_sessions_stay_on_their_workers() -> None:
+    with cluster("a", "b", "c") as workers:
+        ring = ucrpc.Channel([*workers.values()], balance="c_murmurhash", timeout=PATIENCE)
+        with ucrpc.Server(ANYWHERE, fallback=ring, route_by="session") as gateway:
+            channel = ucrpc.Channel(gateway.address, timeout=PATIENCE)
+            for session in map(str, range(30)):
+                remote = proxy(channel, metadata={"session": session})
+                assert remote.who() == next(remote.names()) == proxy(ring, key=session).who()
+            assert {proxy(channel).who() for _ in range(200)} == workers.keys()
+
+
+@pytest.mark.parametrize(
+    ("of_channel", "of_server", "text"),
+    [
+        ({}, {"interceptors": [lambda *_: contextlib.nullcontext()]}, "bypass the interceptors"),
+        ({"interceptors": [lambda *_: contextlib.nullcontext()]}, {}, "cannot have interceptors"),
+        ({"metadata": {"a": "b"}}, {}, "or metadata"),
+        ({}, {"route_by": "session"}, "c_murmurhash"),
+        ({}, {"route_by": "session", "fallback": None}, "needs fallback"),
+    ],
+)
+def test_an_option_that_a_relay_would_ignore_is_refused(of_channel: Any, of_server: Any, text: str) -> None:
+    with pytest.raises(ValueError, match=text):
+        ucrpc.Server(ANYWHERE, **{"fallback": ucrpc.Channel("tcp://127.0.0.1:1", **of_channel), **of_server})
+
+
+def test_nested_calls_inherit_the_request_id() -> None:
+    with serve(Worker()) as worker:
+        inner, outer = ucrpc.Channel(worker.address, timeout=PATIENCE), ucrpc.Service("test.Outer")
+
+        @outer.method
+        def ids() -> list[str | None]:
+            with ucrpc.detached():
+                detached = proxy(inner).seen()[0]
+            later = ucrpc.future(proxy(inner).seen).result()[0]
+            return [proxy(inner).seen()[0], later, proxy(inner, request_id="own").seen()[0], detached]
+
+        with ucrpc.Server(ANYWHERE, outer) as server, ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
+            assert channel.bind(ids, request_id="é-17")() == ["é-17", "é-17", "own", None]
+            assert channel.bind(ids)() == [None, None, "own", None]
+    assert ucrpc.Context(request_id="test").request_id == "test"
+
+
+def test_an_error_names_the_server_of_its_own_channel() -> None:
+    with start_server("async", ANYWHERE) as worker, relay(worker.address) as gateway:
+        direct, relayed = (ProbeClient(it.address, timeout=PATIENCE) for it in (worker, gateway))
+        with pytest.raises(ucrpc.NotFound) as raised:
+            direct.fail(Note(number=-5))
+        assert raised.value.server == pickle.loads(pickle.dumps(raised.value)).server == worker.address
+
+        streams = {
+            worker.address: direct.count(Note(number=1 << 40)),
+            gateway.address: relayed.count(Note(number=1 << 40)),
+        }
+        worker.process.kill()
+        for address, stream in streams.items():
+            with pytest.raises(ucrpc.Unavailable) as broken:
+                all(stream)
+            assert broken.value.server == address
+        assert "relay" in broken.value.message
+        assert worker.address.rpartition("/")[2] not in broken.value.message
+    assert ucrpc.NotFound().server is None
+
+
+def test_a_channel_lists_its_servers_and_calls_each(tmp_path: Path) -> None:
+    with cluster("a", "b") as workers, serve(Worker("dead")) as dead:
+        dead.close()
+        listing = tmp_path / "servers"
+        listing.write_text(f"{workers['a']} zone=a\n{workers['a']} zone=b\n{workers['b']}\n{dead.address}\n")
+        channel = ucrpc.Channel(f"file://{listing}", timeout=PATIENCE)
+        tags = {it.address: sorted(it.tags) for it in channel.servers()}
+        assert tags == {workers["a"]: ["zone=a", "zone=b"], workers["b"]: [], dead.address: []}
+
+        for name, address in workers.items():
+            remote = proxy(channel, server=address)
+            assert {remote.who() for _ in range(10)} == {next(remote.names())} == {name}
+        with pytest.raises(ucrpc.Unavailable) as raised:
+            proxy(channel, server=dead.address).who()
+        assert (raised.value.server, raised.value.did_not_run) == (dead.address, True)
+        assert {it.address: it.transport for it in channel.servers()} == {
+            **dict.fromkeys(tags, "tcp"),
+            dead.address: None,
+        }
+
+        (tmp_path / "new").write_text(workers["b"])
+        (tmp_path / "new").replace(listing)
+        until(lambda: [it.address for it in channel.servers()] == [workers["b"]])
+        with pytest.raises(ucrpc.Unavailable):
+            proxy(channel, server=workers["a"]).who()
+
+        for addresses in ([workers["a"]], sorted(workers.values())):
+            listed = asyncio.run(ucrpc.AsyncChannel(addresses).servers())
+            assert [it.address for it in listed] == addresses
+            assert proxy(ucrpc.Channel(addresses, timeout=PATIENCE), server=workers["a"]).who() == "a"
+
+
+def test_a_list_that_cannot_be_read_is_an_error_and_not_empty(tmp_path: Path) -> None:
+    with pytest.raises(ucrpc.Unavailable, match="absent"):
+        ucrpc.Channel(f"file://{tmp_path}/absent", timeout=PATIENCE).servers()
+
+
+def test_a_registration_lasts_until_it_is_closed_or_its_program_ends(etcd: str) -> None:
+    name = f"etcd://{etcd}/services/llm"
+    with cluster("a", "b") as workers, ucrpc.register(name, workers["a"] + " zone=a", lease=600):
+        channel = ucrpc.Channel(name, timeout=PATIENCE)
+
+        def listed() -> dict[str, list[str]]:
+            return {it.address: it.tags for it in ucrpc.Channel(name, timeout=PATIENCE).servers()}
+
+        with ucrpc.register(name, workers["b"], lease=600):
+            assert listed() == {workers["a"]: ["zone=a"], workers["b"]: []}
+            until(lambda: proxy(channel).who() == "b")
+        until(lambda: listed().keys() == {workers["a"]})
+
+        # Neither the dropped result nor the end of a forked child removes the entry.
+        source = """
+            import os, sys, ucrpc
+            ucrpc.register(sys.argv[1], sys.argv[2], lease=600)
+            if os.fork() == 0:
+                sys.exit()
+            os.wait()
+            assert len(ucrpc.Channel(sys.argv[1], timeout=60).servers()) == 2
+        """
+        run_script(source, name, workers["b"])
+        until(lambda: listed().keys() == {workers["a"]})
+
+    with pytest.raises(OSError, match="register an address of this host"):
+        ucrpc.register(name, "auto://0.0.0.0:8000")
+
+
+def test_readiness_needs_the_program_and_a_whole_model() -> None:
+    def is_ready() -> bool:
+        try:
+            with urllib.request.urlopen(server.address.replace("tcp", "http") + "/readyz", timeout=PATIENCE):
+                return True
+        except urllib.error.HTTPError as error:
+            error.close()
+            return False
+
+    model, state = ucrpc.Service("test.Model"), np.zeros(4)
+
+    @model.method(into=lambda: {"weights": state})
+    def load(weights: np.ndarray) -> None:
+        if not weights.any():
+            raise ucrpc.InvalidArgument
+
+    with ucrpc.Server(ANYWHERE, model, http=True) as server:
+        push = ucrpc.Channel(server.address, timeout=PATIENCE).bind(load)
+        assert is_ready()
+        server.set_ready(False)
+        push(np.ones(4))
+        assert not is_ready()
+
+        with pytest.raises(ucrpc.InvalidArgument):
+            push(np.zeros(4))
+        server.set_ready()
+        assert not is_ready()
+        push(np.ones(4))
+        until(is_ready)

@@ -1,0 +1,27 @@
+"""A channel as the `fallback` of a server, whose calls never reach Python."""
+
+from .. import _native
+from ._hooks import Hooks
+from ._renewal import keep_renewing
+
+
+class Upstream:
+    """Keeps the connections of a channel, and renews its token, for as long as a server holds this."""
+
+    def __init__(self, native: _native.Channel, hooks: Hooks | None):
+        self.native = native
+        self._hooks = hooks
+        if hooks is None:
+            return
+        if hooks.interceptors or hooks.metadata:
+            raise ValueError(
+                "relayed calls do not pass through Python, so the channel of a fallback cannot have interceptors or "
+                "metadata"
+            )
+        self._renew()
+        keep_renewing(self._renew)
+
+    def _renew(self) -> bool:
+        if self._hooks is not None:
+            self._hooks.renew(self.native)
+        return True
