@@ -78,15 +78,6 @@ impl Server {
     }
 }
 
-/// Relays to `channel`. The entry `route_by` of a call's metadata becomes its key.
-fn relay(channel: &Channel, route_by: Option<String>) -> Relay {
-    let relay = Relay::new(channel.inner.clone());
-    match route_by {
-        Some(name) => relay.key(move |context| context.metadata().get(&name)),
-        None => relay,
-    }
-}
-
 #[pymethods]
 impl Server {
     /// Without a host, the server runs on ucrpc's threads.
@@ -119,7 +110,8 @@ impl Server {
             builder = builder.service(PythonService::new(name, methods));
         }
         if let Some(channel) = fallback {
-            builder = builder.fallback(relay(channel, settings.route_by));
+            let relay = Relay::new(channel.inner.clone());
+            builder = builder.fallback(settings.route_by.into_iter().fold(relay, Relay::route_by));
         }
         if let Some((method, inbox)) = authenticator {
             let queue = inbox.get().0.clone();

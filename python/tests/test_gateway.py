@@ -133,10 +133,9 @@ def test_a_relay_serves_while_its_process_holds_the_gil() -> None:
 
 def test_an_async_server_relays_beside_its_own_services() -> None:
     async def main(target: str) -> tuple[str, str]:
+        own = ucrpc.Service.of(Worker("own"), "test.Own")
         async with (
-            ucrpc.AsyncServer(
-                ANYWHERE, ucrpc.Service.of(Worker("own"), "test.Own"), fallback=ucrpc.AsyncChannel(target)
-            ) as gateway,
+            ucrpc.AsyncServer(ANYWHERE, own, fallback=ucrpc.AsyncChannel(target)) as gateway,
             ucrpc.AsyncChannel(gateway.address, timeout=PATIENCE) as channel,
         ):
             return await channel.bind("test.Own/who")(), await channel.bind("test.Worker/who")()

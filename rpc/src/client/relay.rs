@@ -6,11 +6,14 @@
 mod errors;
 mod passing;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::call::Call;
 use super::channel::Channel;
 use crate::call::{CallContext, Metadata, RawMessage, Reply};
+use crate::cluster::Hash;
 use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::wire::MessageBuf;
 use crate::{Code, Status};
@@ -56,6 +59,8 @@ pub struct Relay {
     /// `None` if the relay takes every method of every service.
     service: Option<&'static ServiceDescriptor>,
     schema: Option<&'static [u8]>,
+    /// The entry of a call's metadata that becomes its key.
+    route_by: Option<Arc<str>>,
 }
 
 debug!(Relay, |this| channel: this.channel, service: this.service.map(|service| service.name));
@@ -63,7 +68,7 @@ debug!(Relay, |this| channel: this.channel, service: this.service.map(|service| 
 impl Relay {
     /// Creates a relay for all services, to be a server's [`fallback`](crate::server::ServerBuilder::fallback).
     pub fn new(channel: Channel) -> Self {
-        Self { channel, service: None, schema: None }
+        Self { channel, service: None, schema: None, route_by: None }
     }
 
     /// Creates a relay for the methods of one service, to be [added](crate::server::ServerBuilder::service) like any other. Each method
@@ -72,7 +77,14 @@ impl Relay {
     /// `service` is the `DESCRIPTOR` of a generated server's module. JSON and gRPC's reflection need `schema`, which is a serialized
     /// `FileDescriptorSet` with the service's file and all that it imports.
     pub fn of(channel: Channel, service: &'static ServiceDescriptor, schema: Option<&'static [u8]>) -> Self {
-        Self { channel, service: Some(service), schema }
+        Self { channel, service: Some(service), schema, route_by: None }
+    }
+
+    /// Makes the entry `name` of each call's metadata its [key](Call::key), so that the calls of a session go to the same server of a
+    /// [ring](crate::cluster::Balance::Ring). A call without that entry goes to any server. Other balancers ignore keys.
+    #[must_use]
+    pub fn route_by(self, name: impl Into<Arc<str>>) -> Self {
+        Self { route_by: Some(name.into()), ..self }
     }
 }
 
@@ -87,7 +99,10 @@ impl Service for Relay {
     }
 
     fn call(&self, _: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
-        self.channel.relay(context, message).into_future()
+        let Some(name) = &self.route_by else { return self.channel.relay(context, message).into_future() };
+        let key = context.metadata().get_bytes(name);
+        let code = key.map_or_else(|| fastrand::u32(..), |key| Hash::Murmur3.of(key));
+        self.channel.relay(context, message).request_code(code).into_future()
     }
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
