@@ -103,6 +103,25 @@ def test_named_arrays_pass_a_relay_whole_and_in_pieces(transport: str) -> None:
         np.testing.assert_array_equal(negated[name], -array, strict=True)
 
 
+def test_a_relay_tells_an_empty_file_from_a_missing_attachment(tmp_path: Path) -> None:
+    files, target = ucrpc.Service("test.Files"), tmp_path / "target"
+
+    @files.raw
+    def get(attaches: bytes, cx: ucrpc.Context) -> bytes:
+        if attaches:
+            cx.send(attachment=b"")
+        return b"text"
+
+    target.write_bytes(b"old")
+    with ucrpc.Server(ANYWHERE, files) as worker, relay(worker.address) as gateway:
+        channel = ucrpc.Channel(gateway.address, timeout=PATIENCE)
+        with pytest.raises(ucrpc.FailedPrecondition, match="no attachment"):
+            channel.call("test.Files/get", into=ucrpc.File(target))
+        assert target.read_bytes() == b"old"
+        channel.call("test.Files/get", b"yes", into=ucrpc.File(target))
+        assert target.read_bytes() == b""
+
+
 def test_a_caller_that_leaves_cancels_the_worker() -> None:
     with serve(worker := Worker()) as server, relay(server.address) as gateway:
         names = proxy(gateway.address).names()

@@ -83,7 +83,10 @@ impl Passing {
 /// Makes the worker's response that of the call in `context`.
 fn answer(response: RawResponse, context: &mut CallContext) -> MessageBuf {
     let RawResponse { message, attachment, metadata, .. } = response;
-    context.set_attachment(attachment);
+    // `set_attachment` would declare a missing attachment as an empty file. Only the worker's metadata can say that.
+    if !attachment.is_empty() {
+        context.set_attachment(attachment);
+    }
     if !metadata.is_empty() {
         context.response.metadata.extend(metadata);
     }
