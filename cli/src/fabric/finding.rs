@@ -33,7 +33,7 @@ impl Cause {
                 "list each agent only once, and wait for that run; a killed one ends after six times its --timeout"
             }
             Self::Key => "give all hosts the same ~/.config/ucrpc/key or UCRPC_KEY_FILE",
-            Self::NoPort => "run ucrpc doctor there, or accept TCP with --allow-tcp",
+            Self::NoPort => "run ucrpc doctor there, or accept TCP with --allow-tcp and without UCRPC_REQUIRE",
             Self::PortDown => "check the cable and the switch, or leave the port out with --ports",
             Self::DeviceFile => {
                 "give the process access to /dev/infiniband/uverbs*, or leave the port out with --ports"

@@ -90,7 +90,9 @@ impl Fault {
             Self::Lost(Step::Short) => {
                 ("no packet passes", "if they belong to one network, check its switches and firewalls")
             }
-            Self::Lost(Step::Full) => ("full packets are lost", "check the mtu of the ports and the switches"),
+            Self::Lost(Step::Full) => {
+                ("full packets are lost", "if that lasts, check the mtu of the ports and the switches")
+            }
             Self::Lost(Step::Read) => ("rdma reads fail", "check each rail's mtu, cables and flow control"),
             Self::Corrupt => ("bytes change", "check the cards and their drivers"),
         };
