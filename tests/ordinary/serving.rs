@@ -43,6 +43,7 @@ pub const CASES: &[Case] = cases![
     streams_that_are_read_one_after_the_other_all_arrive: &[TCP, SHM],
     streams_that_are_read_slowly_may_exceed_the_quota: &[TCP, SHM],
     writers_wait_while_unread_streams_fill_the_quota: &[TCP, SHM],
+    finished_streams_of_many_connections_are_kept_and_further_writers_wait: &[TCP],
     a_graceful_stop_loses_no_call_that_has_arrived: EVERYWHERE,
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,

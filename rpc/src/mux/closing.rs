@@ -27,6 +27,11 @@ const STALL_AT_EXIT: Duration = Duration::from_secs(5);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 
 impl StreamState {
+    /// Returns true if the stream has ended regularly, and its writer therefore relies on the arrival of its messages.
+    pub(super) fn is_confirmed(&self) -> bool {
+        self.wire.peer_has_kind() && matches!(self.end, Some(StreamEnd::Closed | StreamEnd::Said(_)))
+    }
+
     /// Adds the number of messages that have arrived to a Close.
     fn with_receipt(&self, close: StreamFrameMeta) -> StreamFrameMeta {
         let arrived = self.grants.taken() + self.received.len() as u64;

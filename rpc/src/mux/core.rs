@@ -91,7 +91,7 @@ impl StreamCore {
             return self.fail(Status::new(Code::ECLOSE, "the server did not accept the stream"));
         };
         if settings.kind.is_some() {
-            self.table.start_credit();
+            self.table.start_credit().concede();
         }
         let mut state = self.lock();
         state.wire.connect(settings);
@@ -502,7 +502,7 @@ impl Streams {
         peer: Option<&StreamSettings>,
     ) -> Result<Arc<StreamCore>, Status> {
         if peer.is_some_and(|peer| peer.kind.is_some()) {
-            self.start_credit();
+            self.start_credit().on_accepted();
         }
         self.open_as(self.new_id(), config, call, peer)
     }
@@ -541,7 +541,7 @@ impl Streams {
 
     /// Handles a frame.
     #[inline]
-    pub(crate) fn on_frame(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+    pub(crate) fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         match &self.link {
             Some(link) => self.on_tunnel_frame(link, meta, data),
             None => self.deliver(meta, data),
@@ -549,7 +549,7 @@ impl Streams {
     }
 
     /// Hands a frame to its stream.
-    pub(super) fn deliver(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+    pub(super) fn deliver(self: &Arc<Self>, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
             if let Some((control, number)) = Control::of(meta).filter(|_| meta.stream_id == CONNECTION) {
                 self.on_control(control, number);

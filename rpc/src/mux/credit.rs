@@ -5,14 +5,17 @@
 //! - A message for which the application waits gets a *pass*, and needs no credit. So unread streams never stop one that is read.
 //!
 //! A connection has credit from its first stream whose settings name a kind on both sides. In [tonic's tunnel](tunnel), the settings of
-//! the connection start it.
+//! the connection start it. Elsewhere a client's writers wait for a first refund, which a server withholds while it has far too much unread.
 
 pub(super) mod account;
 pub(super) mod link;
 pub(crate) mod outlet;
 mod tunnel;
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, Weak};
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::Dispatcher;
 
 use self::account::{Credit, Terms};
 use self::outlet::Outlet;
@@ -21,12 +24,18 @@ use super::received::{AtLimit, Budget};
 use super::state::StreamState;
 use crate::wire::control::Control;
 
+/// How many waiting writers a refund wakes at once. While credit is left, twice as many follow after each [`WAKE_INTERVAL`].
+const FIRST_WOKEN: usize = 32;
+
+const WAKE_INTERVAL: Duration = Duration::from_millis(1);
+
 impl Streams {
     /// The peer has shown that it keeps to the credit.
     pub(super) fn start_credit(&self) -> &Arc<Credit> {
         self.credit.get_or_init(|| {
             if let Some(link) = &self.link {
                 self.budget.get_or_init(|| link.credit.budget.clone());
+                link.credit.concede();
                 return link.credit.clone();
             }
             let budget = self.budget.get_or_init(|| Budget::of(&self.dispatcher, AtLimit::WritersWait));
@@ -36,13 +45,35 @@ impl Streams {
 
     /// Handles a frame about the connection's credit.
     #[cold]
-    pub(super) fn on_control(&self, control: Control, number: u64) {
-        // A report can overtake the response that would start the credit.
-        let credit = if control == Control::Spent { Some(self.start_credit()) } else { self.credit.get() };
-        let waiting = credit.into_iter().flat_map(|credit| credit.on_control(control, number));
-        for stream in waiting.filter_map(|id| self.get(id)) {
-            let writer = stream.lock().writer.take();
+    pub(super) fn on_control(self: &Arc<Self>, control: Control, number: u64) {
+        // These can come before the response that would start the credit.
+        let starts = matches!(control, Control::Spent | Control::Refund);
+        let Some(credit) = (if starts { Some(self.start_credit()) } else { self.credit.get() }) else { return };
+        let mut waiting = credit.on_control(control, number).into_iter();
+        self.wake_writers(credit, waiting.by_ref().take(FIRST_WOKEN));
+        if waiting.len() > 0 {
+            let (this, dispatcher) = (Arc::downgrade(self), self.dispatcher.clone());
+            self.dispatcher.spawn_task(move || Self::wake_later(this, dispatcher, waiting));
+        }
+    }
+
+    fn wake_writers(&self, credit: &Credit, ids: impl Iterator<Item = i64>) {
+        for id in ids {
+            credit.forget(id);
+            let writer = self.get(id).and_then(|stream| stream.lock().writer.take());
             writer.into_iter().for_each(std::task::Waker::wake);
+        }
+    }
+
+    /// Wakes more writers for as long as the earlier ones leave credit. The others stay registered for the next refund.
+    async fn wake_later(this: Weak<Self>, dispatcher: Dispatcher, mut waiting: std::vec::IntoIter<i64>) {
+        let mut count = FIRST_WOKEN;
+        while waiting.len() > 0 {
+            dispatcher.sleep_until(Instant::now() + WAKE_INTERVAL).await;
+            let Some(this) = this.upgrade() else { return };
+            let Some(credit) = this.credit.get().filter(|credit| !credit.is_used_up()) else { return };
+            count *= 2;
+            this.wake_writers(credit, waiting.by_ref().take(count));
         }
     }
 }

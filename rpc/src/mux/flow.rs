@@ -196,8 +196,9 @@ impl StreamCore {
 }
 
 impl Holder for StreamCore {
-    fn cost(&self) -> u64 {
-        self.lock().received.cost
+    fn excess(&self) -> u64 {
+        let state = self.lock();
+        if state.is_confirmed() { 0 } else { state.received.excess }
     }
 
     fn reading(&self) -> &Arc<Reading> {
@@ -206,6 +207,10 @@ impl Holder for StreamCore {
 
     fn drop_unread(self: Arc<Self>, quota: u64) {
         let state = self.lock();
+        if state.is_confirmed() {
+            // The Close has come since the search.
+            return;
+        }
         let (side, cost) = (state.side(), state.received.cost);
         let text = format!(
             "the {side} has no room for the unread messages of its streams, and this one had {cost} bytes: \

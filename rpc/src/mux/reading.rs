@@ -1,6 +1,6 @@
 //! Whether the application reads the streams of a connection.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,8 @@ pub(super) struct Reading {
     pub(super) taken: AtomicU64,
     /// What the frames that wait cost.
     pub(super) cost: AtomicU64,
+    /// The peer's writers have got credit, which they may use however full the quota is.
+    pub(super) has_credit: AtomicBool,
     /// What their windows have grown by.
     pub(super) account: OnceLock<Arc<Account>>,
     /// The last value of `taken` that was looked at, and when it was new.

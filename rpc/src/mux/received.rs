@@ -4,8 +4,11 @@
 //! much as the dispatcher's receive quota. They are counted apart from the frames in the transport, so that unread streams
 //! cannot keep calls from being read. At the quota, writers that keep to their connection's [credit](super::credit) wait.
 //!
-//! The *limit* is the last defence: the quota for other writers, and more for these. There, connections
-//! [wait for their readers](super::backpressure). If the one with the most unread messages has no reader to wait for, it loses its fullest streams.
+//! The credit that a connection holds at that moment is a promise, so what it explains is never dropped. The rest is *excess*: all that
+//! other writers send, what a peer sends beyond its credit, and large messages that arrive with passes at the same time.
+//!
+//! The *limit* for excess is the last defence. There, connections [wait for their readers](super::backpressure). If the one with the most
+//! excess has no reader to wait for, it loses its fullest streams, but none whose writer was told that its messages have arrived.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
@@ -18,6 +21,7 @@ use slab::Slab;
 use ucrpc_transport::__private::{PerProcess, window::Reserve};
 use ucrpc_transport::{__private::Mutex, Dispatcher, Purpose};
 
+use super::credit::account::most_explained;
 use super::reading::Reading;
 use crate::wire::Segments;
 use crate::wire::pack::Contents;
@@ -36,13 +40,13 @@ const SPARED: Duration = Duration::from_millis(100);
 /// frames then do not repeat it.
 const FREED_PART: u64 = 256;
 
-/// The least room beyond the quota for writers that have credit. A connection needs up to 14 MiB of it, so this is enough for 18.
+/// The least by which the limit exceeds the quota for writers that keep to their credit.
 const MIN_OVERDRAFT: u64 = 256 << 20;
 
 /// A stream, as its budget sees it.
 pub(super) trait Holder: Send + Sync {
-    /// What its unread messages cost.
-    fn cost(&self) -> u64;
+    /// The excess that dropping its messages would free. It is 0 if they must not be dropped.
+    fn excess(&self) -> u64;
 
     /// Shared by the streams of one connection.
     fn reading(&self) -> &Arc<Reading>;
@@ -55,7 +59,7 @@ pub(super) trait Holder: Send + Sync {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AtLimit {
     StreamsFail,
-    /// The connections have [credit](super::credit). What they may still send must fit into as much again as the quota, or [`MIN_OVERDRAFT`].
+    /// The connections have [credit](super::credit). The limit is twice the quota, or [`MIN_OVERDRAFT`] more than it.
     WritersWait,
     /// tonic's tunnel checks the credit of each connection, so the budget only counts.
     Tunnel,
@@ -65,9 +69,11 @@ pub(crate) enum AtLimit {
 pub(crate) struct Budget {
     quota: u64,
     at_limit: AtLimit,
-    /// Where streams begin to fail. It rises if one stream may have more.
+    /// The excess at which streams begin to fail. It rises if one stream may have more.
     limit: AtomicU64,
     used: AtomicU64,
+    /// The part of `used` that no credit explains.
+    excess: AtomicU64,
     /// What windows may grow by.
     pub(crate) reserve: Arc<Reserve>,
     /// Streams that have ended are here too, for as long as their messages can be read.
@@ -95,6 +101,7 @@ impl Budget {
             at_limit,
             limit,
             used: AtomicU64::new(0),
+            excess: AtomicU64::new(0),
             reserve: Reserve::beside(quota),
             streams: Mutex::default(),
             spared_until: Mutex::default(),
@@ -126,9 +133,19 @@ impl Budget {
         self.used.load(Ordering::Relaxed).saturating_sub(self.reserve.headroom())
     }
 
+    /// The excess that the reserve does not cover.
+    fn charged_excess(&self) -> u64 {
+        self.excess.load(Ordering::Relaxed).saturating_sub(self.reserve.headroom())
+    }
+
     pub(super) fn is_exceeded(&self) -> bool {
         let limit = self.limit.load(Ordering::Relaxed);
-        self.used.load(Ordering::Relaxed) > limit && self.charged() > limit
+        self.excess.load(Ordering::Relaxed) > limit && self.charged_excess() > limit
+    }
+
+    /// Returns true if one more connection may get credit. Otherwise clients that write and leave could add unread messages without end.
+    pub(super) fn admits_connection(&self) -> bool {
+        self.charged() <= self.limit.load(Ordering::Relaxed)
     }
 
     /// Returns true if the quota has room, not counting `exempt` bytes.
@@ -136,32 +153,32 @@ impl Budget {
         self.charged().saturating_sub(exempt) < self.quota
     }
 
-    /// Breaks the fullest streams of the connection that has the most, unless its readers make room. Other connections may exceed
+    /// Breaks the fullest streams of the connection that has the most excess, unless its readers make room. Other connections may exceed
     /// the limit by an eighth meanwhile. The caller holds no stream's lock.
     #[cold]
     pub(super) fn make_room(&self) {
         let (now, limit) = (Instant::now(), self.limit.load(Ordering::Relaxed));
-        let can_wait = self.charged().saturating_sub(limit) <= limit / 8;
+        let can_wait = self.charged_excess().saturating_sub(limit) <= limit / 8;
         if can_wait && self.spared_until.lock().is_some_and(|until| now < until) {
             return;
         }
         let all: Vec<_> = self.streams.lock().iter().filter_map(|(_, stream)| stream.upgrade()).collect();
         let mut connections = HashMap::<_, Vec<_>>::new();
         for stream in &all {
-            connections.entry(Arc::as_ptr(stream.reading())).or_default().push((stream.cost(), stream));
+            connections.entry(Arc::as_ptr(stream.reading())).or_default().push((stream.excess(), stream));
         }
         let mut connections: Vec<_> = connections.into_values().collect();
-        connections.sort_by_cached_key(|streams| Reverse(streams.iter().map(|(cost, _)| cost).sum::<u64>()));
+        connections.sort_by_cached_key(|streams| Reverse(streams.iter().map(|(excess, _)| excess).sum::<u64>()));
         let mut wanted = limit / FREED_PART + 1;
         for mut streams in connections {
             if can_wait && streams.first().is_some_and(|(_, stream)| stream.reading().is_draining(now)) {
                 *self.spared_until.lock() = Some(now + SPARED);
                 return;
             }
-            streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
-            for (cost, stream) in streams.into_iter().take_while(|(cost, _)| *cost > 0) {
+            streams.sort_unstable_by_key(|(excess, _)| Reverse(*excess));
+            for (excess, stream) in streams.into_iter().take_while(|(excess, _)| *excess > 0) {
                 stream.clone().drop_unread(self.quota);
-                wanted = wanted.saturating_sub(cost);
+                wanted = wanted.saturating_sub(excess);
                 if wanted == 0 {
                     return;
                 }
@@ -181,6 +198,8 @@ pub(super) struct Received {
     arriving: u64,
     /// The cost of both.
     pub(super) cost: u64,
+    /// The part of `cost` that arrived while the connection had more than its credit explains.
+    pub(super) excess: u64,
     /// From the first frame on.
     share: Option<Share>,
     /// Nobody will take a message.
@@ -207,6 +226,8 @@ struct Share {
     /// The stream's key in the budget.
     key: usize,
     reading: Arc<Reading>,
+    /// The unread bytes of the connection that its credit explains, once it has any.
+    explained: u64,
 }
 
 impl Received {
@@ -220,7 +241,7 @@ impl Received {
     ) -> Bytes {
         let share = self.share.get_or_insert_with(|| {
             if budget.at_limit == AtLimit::WritersWait {
-                // The credit allows a few of the longest messages, and two windows.
+                // A few of the longest messages may arrive with passes.
                 let needed = budget.quota.saturating_add(config.max_unconsumed.saturating_mul(4));
                 budget.limit.fetch_max(needed, Ordering::Relaxed);
             } else if config.max_message > StreamConfig::default().max_message {
@@ -228,20 +249,26 @@ impl Received {
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
             }
             let key = budget.streams.lock().insert(Arc::downgrade(stream) as Weak<dyn Holder>);
-            Share { budget: budget.clone(), key, reading: stream.reading().clone() }
+            Share { budget: budget.clone(), key, reading: stream.reading().clone(), explained: most_explained(config) }
         });
         let cost = data.len() as u64 + FRAME_COST;
         budget.used.fetch_add(cost, Ordering::Relaxed);
-        share.reading.cost.fetch_add(cost, Ordering::Relaxed);
+        let before = share.reading.cost.fetch_add(cost, Ordering::Relaxed);
+        if before + cost > share.explained || !share.reading.has_credit.load(Ordering::Acquire) {
+            budget.excess.fetch_add(cost, Ordering::Relaxed);
+            self.excess += cost;
+        }
         self.cost += cost;
         self.arriving += cost;
         // Short data costs what is counted only after a copy. That does not matter while there is little of it.
         if data.len() < SHORT && budget.exceeds_one_of(64) { Bytes::copy_from_slice(&data) } else { data }
     }
 
-    /// The budget, if it is exceeded.
+    /// The budget, if it is exceeded and this stream has a part in that.
+    #[inline]
     pub(super) fn shortage(&self) -> Option<Arc<Budget>> {
-        self.share.as_ref().map(|share| &share.budget).filter(|budget| budget.is_exceeded()).cloned()
+        let share = self.share.as_ref().filter(|share| self.excess > 0 && share.budget.is_exceeded())?;
+        Some(share.budget.clone())
     }
 
     /// Adds the message that the frames since the last one have made.
@@ -314,6 +341,11 @@ impl Received {
             budget.used.fetch_sub(cost, Ordering::Relaxed);
             reading.cost.fetch_sub(cost, Ordering::Relaxed);
             reading.unread.fetch_sub(entries as u64, Ordering::Relaxed);
+            if self.excess > 0 {
+                let freed = self.excess.min(cost);
+                budget.excess.fetch_sub(freed, Ordering::Relaxed);
+                self.excess -= freed;
+            }
         }
     }
 }
@@ -339,7 +371,7 @@ mod tests {
     }
 
     impl Holder for Unread {
-        fn cost(&self) -> u64 {
+        fn excess(&self) -> u64 {
             self.cost.load(Ordering::Relaxed)
         }
 
@@ -348,7 +380,7 @@ mod tests {
         }
 
         fn drop_unread(self: Arc<Self>, _: u64) {
-            self.budget.used.fetch_sub(self.cost.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+            self.budget.excess.fetch_sub(self.cost.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         }
     }
 
@@ -357,13 +389,13 @@ mod tests {
         const COST: u64 = 1000;
         let quota = 10 * FREED_PART * COST;
         let budget = Budget::new(quota, AtLimit::StreamsFail);
-        budget.used.store(quota + COST, Ordering::Relaxed);
+        budget.excess.store(quota + COST, Ordering::Relaxed);
         let stream = |_| Arc::new(Unread { cost: COST.into(), reading: Arc::default(), budget: budget.clone() });
         let streams: Vec<_> = (0..=quota / COST).map(stream).collect();
         for stream in &streams {
             budget.streams.lock().insert(Arc::downgrade(stream) as Weak<dyn Holder>);
         }
         budget.make_room();
-        assert_eq!(streams.iter().filter(|stream| stream.cost() == 0).count(), 11);
+        assert_eq!(streams.iter().filter(|stream| stream.excess() == 0).count(), 11);
     }
 }

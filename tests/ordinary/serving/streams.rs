@@ -9,8 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, TryStreamExt};
 use testkit::wait::until;
+use ucrpc::raw::service::StreamOffer;
+use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig};
 
 use super::{LONG, connect, serve, work};
@@ -200,6 +202,64 @@ pub async fn writers_wait_while_unread_streams_fill_the_quota(over: &'static Ove
     for stream in streams.into_iter().rev() {
         assert_eq!(count(stream).await.unwrap(), 50);
     }
+}
+
+/// Hands over the streams of bytes that it accepts.
+struct Accepts(tokio::sync::mpsc::UnboundedSender<ByteStream>);
+
+impl Echo for Accepts {
+    async fn echo(&self, cx: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+        if let Ok(offer) = StreamOffer::from_context(cx) {
+            self.0.send(offer.accept(cx, StreamConfig::default())?).unwrap();
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+/// The credit of the first connections lets 320 MiB through, and the server's limit is 256 MiB above its quota.
+pub async fn finished_streams_of_many_connections_are_kept_and_further_writers_wait(over: &'static Over) {
+    const LEN: usize = 5 << 20;
+    let on = Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(8 << 20)));
+    let (sender, mut accepted) = tokio::sync::mpsc::unbounded_channel();
+    let server = serve(over, Server::builder().on(on.unwrap()), Accepts(sender));
+    let open = async |client: &EchoClient| {
+        client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await.unwrap().1
+    };
+    let block = Bytes::from(vec![7; LEN]);
+    let write = |mut stream: ByteStream| {
+        let block = block.clone();
+        tokio::spawn(async move {
+            stream.send(block).await?;
+            stream.finish().await
+        })
+    };
+    let read = async |stream: ByteStream| stream.map_ok(|message| message.len()).try_collect::<Vec<_>>().await;
+
+    let mut streams = Vec::new();
+    for _ in 0..32 {
+        let client = connect(&server).await;
+        streams.extend([open(&client).await, open(&client).await]);
+    }
+    let mut unread = Vec::new();
+    for stream in streams {
+        write(stream).await.unwrap().unwrap();
+        unread.push(accepted.recv().await.unwrap());
+    }
+
+    let late = connect(&server).await;
+    let [waits, is_read] = [write(open(&late).await), write(open(&late).await)];
+    unread.push(accepted.recv().await.unwrap());
+    assert_eq!(read(accepted.recv().await.unwrap()).await.unwrap(), [LEN]);
+    is_read.await.unwrap().unwrap();
+    late.echo(EchoRequest::default()).await.unwrap();
+    assert!(!waits.is_finished(), "a new connection has got credit");
+
+    let last = unread.pop().unwrap();
+    for stream in unread {
+        assert_eq!(read(stream).await.unwrap(), [LEN]);
+    }
+    waits.await.unwrap().unwrap();
+    assert_eq!(read(last).await.unwrap(), [LEN]);
 }
 
 /// The windows of the streams are several times the quota, and each reader is slower than its writer.

@@ -15,8 +15,9 @@ use super::outlet::Outlet;
 use crate::mux::reading::Reading;
 use crate::mux::received::{Budget, FRAME_COST};
 use crate::wire::control::Control;
+use crate::wire::stream::StreamConfig;
 
-/// What a writer has at first, bytes. It is part of the wire format.
+/// The size of a writer's credit, bytes. It is part of the wire format.
 pub(super) const CREDIT: u64 = 8 << 20;
 
 /// A writer reports whenever it has spent this much.
@@ -40,6 +41,15 @@ fn price(len: usize) -> u64 {
     (len as u64 + FRAME_COST).min(MAX_PRICE)
 }
 
+/// The most bytes that an ordinary connection's credit lets through to streams with these limits. It is 48 MiB by default.
+pub(in crate::mux) fn most_explained(config: &StreamConfig) -> u64 {
+    let longest = config.max_message as u64;
+    let window = config.max_unconsumed.saturating_sub(longest).max(CREDIT / 2);
+    let credit = window.saturating_mul(Terms::ORDINARY.extra_windows).saturating_add(CREDIT);
+    // A long message takes less credit than it has bytes.
+    credit.saturating_mul(longest.div_ceil(MAX_PRICE).max(1))
+}
+
 /// Where the credit of tonic's tunnel differs from that of an ordinary connection.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
@@ -61,7 +71,7 @@ pub(in crate::mux) struct Credit {
     terms: Terms,
     outlet: Arc<Outlet>,
 
-    /// The credit of all messages that streams have written, and how high that may get.
+    /// The credit of all messages that streams have written, and how high that may get. The limit is 0 until the writers have credit.
     taken: AtomicU64,
     limit: AtomicU64,
     /// The credit of those that the transport has.
@@ -75,6 +85,8 @@ pub(in crate::mux) struct Credit {
     ledger: Mutex<Ledger>,
     /// The peer has to be told when there is room.
     is_holding_back: AtomicBool,
+    /// A client has opened a stream that names its kind.
+    has_accepted: AtomicBool,
 }
 
 /// What the peer has told this side's writers.
@@ -113,7 +125,7 @@ impl Credit {
             terms,
             outlet,
             taken: AtomicU64::new(0),
-            limit: AtomicU64::new(CREDIT),
+            limit: AtomicU64::new(0),
             spent: AtomicU64::new(0),
             reporting: Mutex::default(),
             writers: Mutex::new(writers),
@@ -121,7 +133,29 @@ impl Credit {
             reading,
             ledger: Mutex::default(),
             is_holding_back: AtomicBool::new(false),
+            has_accepted: AtomicBool::new(false),
         })
+    }
+
+    /// Lets this side's writers begin without a refund.
+    pub(super) fn presume(&self) {
+        self.limit.fetch_max(CREDIT, SeqCst);
+    }
+
+    /// Lets the peer's writers begin without a refund.
+    pub(in crate::mux) fn concede(&self) {
+        self.reading.has_credit.store(true, SeqCst);
+    }
+
+    /// On a server: a client opens a stream. Its writers begin with the first refund.
+    pub(in crate::mux) fn on_accepted(self: &Arc<Self>) {
+        if self.has_accepted.load(SeqCst) {
+            return;
+        }
+        self.presume();
+        self.ledger.lock().owed.get_or_insert(0);
+        self.review();
+        self.has_accepted.store(true, SeqCst);
     }
 
     /// Handles a frame of the peer. Returns the ids of the streams that may have credit again, those that have waited longest first.
@@ -144,8 +178,13 @@ impl Credit {
     /// the credit by one message each.
     #[inline]
     pub(super) fn covers(&self, len: usize, window: u64) -> bool {
-        let excess = (self.taken.load(SeqCst) + price(len)).saturating_sub(self.limit.load(SeqCst));
-        excess == 0 || excess <= window.saturating_mul(self.terms.extra_windows)
+        let (wanted, limit) = (self.taken.load(SeqCst) + price(len), self.limit.load(SeqCst));
+        wanted <= limit || (limit > 0 && wanted - limit <= window.saturating_mul(self.terms.extra_windows))
+    }
+
+    /// Returns true if the writers have used all credit, so that a refund will follow.
+    pub(super) fn is_used_up(&self) -> bool {
+        self.taken.load(SeqCst) >= self.limit.load(SeqCst)
     }
 
     /// A number that orders the messages that wait for credit. A stream that has just written gets a higher one than those that waited.
@@ -158,7 +197,7 @@ impl Credit {
         self.writers.lock().waiting.insert(stream, ticket);
     }
 
-    /// The stream has ended.
+    /// The stream waits no longer.
     pub(in crate::mux) fn forget(&self, stream: i64) {
         self.writers.lock().waiting.remove(&stream);
     }
@@ -171,6 +210,9 @@ impl Credit {
     }
 
     pub(super) fn has_room(&self) -> bool {
+        if !self.reading.has_credit.load(SeqCst) {
+            return self.budget.admits_connection();
+        }
         self.budget.has_room_beside(self.terms.window) || self.is_within_window()
     }
 
@@ -197,6 +239,7 @@ impl Credit {
         }
         let mut refund = 0;
         if let Some(spent) = ledger.owed.take_if(|_| self.has_room()) {
+            self.concede();
             ledger.overdraft = 0;
             refund = spent.saturating_sub(std::mem::replace(&mut ledger.refunded, spent));
             self.outlet.send(Control::Refund, spent);

@@ -59,10 +59,12 @@ impl Link {
             // Growth would exceed a limit that the program has set.
             may_grow: config.unread.is_none(),
         };
+        let credit = Credit::new(terms, outlet.clone(), budget, reading);
+        credit.presume();
         Arc::new(Self {
             config,
             keepalive: Keepalive::new(outlet.clone()),
-            credit: Credit::new(terms, outlet.clone(), budget, reading),
+            credit,
             outlet,
             has_announced: AtomicBool::new(false),
             windows: OnceLock::new(),

@@ -32,7 +32,7 @@ impl Streams {
     /// Handles a frame of a connection that has a link.
     #[inline(never)]
     pub(in crate::mux) fn on_tunnel_frame(
-        &self,
+        self: &Arc<Self>,
         link: &Link,
         meta: &StreamFrameMeta,
         data: Bytes,

@@ -31,9 +31,9 @@ impl Credit {
         self.limit.store(limit, SeqCst);
         self.tell(writers.confirmation.take_if(|_| self.taken.load(SeqCst) <= limit));
 
-        let mut waiting = Vec::from_iter(std::mem::take(&mut writers.waiting));
-        waiting.sort_unstable_by_key(|&(stream, ticket)| (ticket, stream));
-        waiting.into_iter().map(|(stream, _)| stream).collect()
+        let mut waiting = Vec::from_iter(writers.waiting.iter().map(|(stream, ticket)| (*ticket, *stream)));
+        waiting.sort_unstable();
+        waiting.into_iter().map(|(_, stream)| stream).collect()
     }
 
     /// The peer asks for more credit.
