@@ -1,22 +1,27 @@
 //! Counts what a request takes when it is decoded against `max_running_bytes`, before it is decoded.
 
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
+use ucrpc_transport::Dispatcher;
 
+use super::limits::Pass;
 use crate::call::CallContext;
 use crate::call::decode::layout::RequestLayout;
 use crate::call::decode::{Hold, StreamLimit, memory_of_pieces};
 use crate::codec::CompressType;
+use crate::server::ending::shut_down;
 use crate::server::execution::workers::Stage;
 use crate::server::method_id::MethodRef;
 use crate::server::metrics::stats::count;
 use crate::server::shared::ServerInner;
 use crate::shard::LocalArc;
 use crate::wire::Segments;
-use crate::{Code, Status};
+use crate::{Code, Place, Status};
 
 /// A request that cannot take more than this may count without a scan. A message of a stream counts only if decoding adds more than
 /// this, because the stream's window holds far more.
@@ -57,8 +62,10 @@ fn weigh_with(
     if called.declared().is_some_and(|method| method.client_streaming) {
         let server = server.clone();
         let opening = (message.len() + context.held_len()) as u64;
-        let hold = move || {
-            Box::new(Held { server: server.clone(), layout, opening, bytes: 0, waiting: None }) as Box<dyn Hold>
+        let dispatcher = Dispatcher::current();
+        let hold = move || -> Box<dyn Hold> {
+            let (server, dispatcher) = (server.clone(), dispatcher.clone());
+            Box::new(Held { server, layout, opening, dispatcher, room: None, waiting: None })
         };
         context.extensions_mut().insert(StreamLimit(Box::new(hold)));
     }
@@ -123,50 +130,79 @@ struct Held {
     layout: &'static RequestLayout,
     /// What the call itself holds until its end.
     opening: u64,
+    /// The dispatcher that has read the call.
+    dispatcher: Option<Dispatcher>,
+    room: Option<Room>,
+    waiting: Option<oneshot::Receiver<Room>>,
+}
+
+/// The bytes that are reserved for a decoded message.
+struct Room {
+    server: Arc<ServerInner>,
     bytes: usize,
-    /// Ready with the bytes of the next message, when they are reserved.
-    waiting: Option<Pin<Box<dyn Future<Output = usize> + Send + Sync>>>,
+    pass: Option<Pass>,
+}
+
+impl Drop for Room {
+    fn drop(&mut self) {
+        self.pass = None;
+        self.server.admission.give_bytes(self.bytes);
+    }
+}
+
+impl Held {
+    /// Lets a task wait for room. A handler may stop polling its stream, and would then hold up the messages of all others.
+    #[cold]
+    fn wait(&mut self, bytes: usize) -> Result<(), Status> {
+        let dispatcher = self.dispatcher.clone().map_or_else(Place::background, Ok)?;
+        let (mut sender, receiver) = oneshot::channel();
+        let server = self.server.clone();
+        self.waiting = Some(receiver);
+        dispatcher.spawn_task(move || async move {
+            let mut reserving = pin!(server.admission.wait_for_bytes(bytes));
+            let reserved = poll_fn(|cx| match sender.poll_closed(cx) {
+                Poll::Ready(()) => Poll::Ready(None),
+                Poll::Pending => reserving.as_mut().poll(cx).map(Some),
+            });
+            if let Some(pass) = reserved.await {
+                _ = sender.send(Room { server: server.clone(), bytes, pass });
+            }
+        });
+        Ok(())
+    }
+
+    #[inline(never)]
+    fn poll_room(&mut self, message: &Segments, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        if self.waiting.is_none() {
+            let max_bytes = self.server.admission.max_bytes;
+            let memory = memory_of_pieces(self.layout, message, max_bytes);
+            let added = memory.saturating_sub(message.len() as u64);
+            if memory.max(added.saturating_add(self.opening)) > max_bytes {
+                count(&self.server.counters.limited);
+                return Poll::Ready(Err(never_fits(message.len(), max_bytes)));
+            }
+            let bytes = added as usize;
+            if added > SMALL && self.server.admission.try_bytes(bytes) {
+                self.room = Some(Room { server: self.server.clone(), bytes, pass: None });
+            } else if added > SMALL {
+                self.wait(bytes)?;
+            }
+        }
+        if let Some(waiting) = &mut self.waiting {
+            let room = ready!(Pin::new(waiting).poll(cx));
+            self.waiting = None;
+            self.room = Some(room.map_err(|_| shut_down())?);
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl Hold for Held {
     fn poll_take(&mut self, message: &Segments, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        if self.layout.at_most(message.len()) <= SMALL {
-            return Poll::Ready(Ok(()));
-        }
-        let waiting = match &mut self.waiting {
-            Some(waiting) => waiting,
-            None => {
-                let max_bytes = self.server.admission.max_bytes;
-                let memory = memory_of_pieces(self.layout, message, max_bytes);
-                let added = memory.saturating_sub(message.len() as u64);
-                if memory.max(added.saturating_add(self.opening)) > max_bytes {
-                    count(&self.server.counters.limited);
-                    return Poll::Ready(Err(never_fits(message.len(), max_bytes)));
-                }
-                if added <= SMALL {
-                    return Poll::Ready(Ok(()));
-                }
-                let (server, added) = (self.server.clone(), added as usize);
-                self.waiting.insert(Box::pin(async move {
-                    server.admission.wait_for_bytes(added).await;
-                    added
-                }))
-            }
-        };
-        self.bytes = ready!(waiting.as_mut().poll(cx));
-        self.waiting = None;
-        Poll::Ready(Ok(()))
+        if self.layout.at_most(message.len()) <= SMALL { Poll::Ready(Ok(())) } else { self.poll_room(message, cx) }
     }
 
     fn release(&mut self) {
-        if self.bytes > 0 {
-            self.server.admission.give_bytes(std::mem::take(&mut self.bytes));
-        }
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.release();
+        self.room = None;
     }
 }

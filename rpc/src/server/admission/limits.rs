@@ -5,6 +5,7 @@
 //! until they have ended.
 
 mod counter;
+mod messages;
 mod permits;
 mod queue;
 mod sync;
@@ -16,6 +17,8 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 
+use self::messages::Messages;
+pub(crate) use self::messages::Pass;
 pub(crate) use self::permits::Load;
 use self::permits::Permits;
 use self::queue::Queue;
@@ -46,6 +49,8 @@ pub(crate) struct Admission {
     queued: AtomicU64,
     /// The waiting calls of methods that have no limit.
     queue: Queue,
+    /// The messages of streams that wait for room to be decoded.
+    messages: Messages,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
     /// The places of the limited methods in `limits`.
@@ -71,6 +76,7 @@ impl Default for Admission {
             awaiting: ShardedCounter::default(),
             queued: AtomicU64::new(0),
             queue: Queue::default(),
+            messages: Messages::default(),
             unread: AtomicU64::new(0),
             methods: HashMap::new(),
             limits: Vec::new(),
@@ -290,16 +296,7 @@ impl Admission {
         taken.map_or_else(|_| self.permits.take_rest(wanted.bytes, self.max_bytes), |()| wanted.bytes) as usize
     }
 
-    /// Reserves exactly `bytes`, as soon as they are free.
-    pub(crate) async fn wait_for_bytes(&self, bytes: usize) {
-        let wanted = Load { calls: 0, bytes: bytes as u64 };
-        let take = || self.permits.take(None, wanted, self.limit()).ok();
-        if take().is_none() {
-            self.permits.until(take).await;
-        }
-    }
-
-    /// Returns bytes that [`Self::take_bytes`] or [`Self::wait_for_bytes`] reserved.
+    /// Returns bytes that [`Self::take_bytes`], [`Self::try_bytes`] or [`Self::wait_for_bytes`] reserved.
     pub(crate) fn give_bytes(&self, bytes: usize) {
         self.permits.give(Some(Shard::of_this_thread().index()), Load { calls: 0, bytes: bytes as u64 });
     }
