@@ -39,7 +39,7 @@ const TENANT: &str = "tenant";
 pub(crate) struct Tokens(HashMap<Bytes, Caller>);
 
 /// What a token proves. The server remembers it for each connection.
-#[derive(Clone, PartialEq)]
+#[derive(Clone)]
 pub(crate) struct Caller(String);
 
 impl Tokens {

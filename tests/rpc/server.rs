@@ -24,7 +24,6 @@ pub const CASES: &[Case] = cases![
     a_handler_that_blocks_is_named_in_the_log,
 ];
 
-#[derive(PartialEq)]
 struct User(String);
 
 /// A value that an interceptor leaves for the handler.

@@ -150,3 +150,55 @@ pub(crate) fn only_a_valid_token_of_the_same_identity_renews_a_stream(world: &mu
         assert!(clock::now() - revoked <= NOTICED + GRACE + ms(600), "{renewal}");
     }
 }
+
+/// A slow link delays a renewal in the same way.
+pub(crate) fn a_renewal_that_arrives_in_the_grace_period_saves_a_stream(world: &mut World) {
+    world.configure = |server| by_user(server).reauthenticate(ms(1000));
+    world.add_server(Pace::Awaits);
+    for (renewal, after, is_saved) in [(1, GRACE / 2, true), (OF_A_GUEST, GRACE / 2, false), (1, 2 * GRACE, false)] {
+        OLDEST.store(0, Relaxed);
+        let client = world.client(|channel| channel.credentials(token(0)).timeout(None));
+        let [stream, revoked_later] =
+            [3 * GRACE, 100 * GRACE].map(|time| world.spawn(read_all(client.list(request(0, time)))));
+        world.run_for(ms(500));
+        OLDEST.store(1, Relaxed);
+        world.run_for(after);
+        client.caller().set_credentials(token(renewal));
+        assert_eq!(world.join(stream).0.err().map(|status| status.code()), (!is_saved).then_some(Code::ERPCAUTH));
+
+        OLDEST.store(2, Relaxed);
+        let revoked = clock::now();
+        assert_eq!(world.join(revoked_later).0.unwrap_err().code(), Code::ERPCAUTH);
+        assert!(clock::now() - revoked <= GRACE + ms(2000));
+    }
+}
+
+pub(crate) fn a_programs_own_identities_are_renewed_only_with_its_comparison(world: &mut World) {
+    struct User(u32);
+    fn with_users(server: ServerBuilder) -> ServerBuilder {
+        server.authenticate(|token| match crate::service::number(token) {
+            number if number < OLDEST.load(Relaxed) => Err(Status::unauthenticated("expired")),
+            number => Ok(User(number / 1000)),
+        })
+    }
+    let comparing: fn(_) -> _ = |server| with_users(server).same_identity(|old: &User, new| old.0 == new.0);
+
+    world.add_node();
+    for (configure, renewal, error) in
+        [(comparing, 1, None), (comparing, OF_A_GUEST, Some("expired")), (with_users, 1, Some("same_identity"))]
+    {
+        OLDEST.store(0, Relaxed);
+        world.configure = configure;
+        world.start(0, Pace::Awaits);
+        let client = world.client(|channel| channel.credentials(token(0)).timeout(None));
+        let stream = world.spawn(read_all(client.list(request(0, 2 * NOTICED))));
+        world.run_for(ms(1000));
+        renew(world, &client, renewal);
+        match (world.join(stream).0, error) {
+            (Err(status), Some(text)) => assert!(status.message().contains(text), "{status}"),
+            (result, error) => assert!(result.is_ok() && error.is_none(), "{result:?}"),
+        }
+        let stopping = world.stop(0, None);
+        world.join(stopping);
+    }
+}

@@ -214,7 +214,6 @@ impl ServerBuilder {
     ///
     /// ```
     /// # use ucrpc_rpc::{CallContext, Server, Status};
-    /// #[derive(PartialEq)]
     /// struct Tenant(&'static str);
     ///
     /// let server = Server::builder().authenticate(|token| match token {
@@ -227,7 +226,7 @@ impl ServerBuilder {
     /// }
     /// # let _ = (server, tenant);
     /// ```
-    pub fn authenticate<I: PartialEq + Send + Sync + 'static>(
+    pub fn authenticate<I: Send + Sync + 'static>(
         self,
         verify: impl Fn(&[u8]) -> Result<I, Status> + Send + Sync + 'static,
     ) -> Self {
@@ -256,7 +255,7 @@ impl ServerBuilder {
     /// ```
     pub fn identify<I, F>(mut self, verify: impl Fn(Bytes, Peer) -> F + Send + Sync + 'static) -> Self
     where
-        I: PartialEq + Send + Sync + 'static,
+        I: Send + Sync + 'static,
         F: Future<Output = Result<I, Status>> + Send + 'static,
     {
         if self.inner.authenticator.is_some() {
@@ -264,7 +263,6 @@ impl ServerBuilder {
                 "a server has one authenticator: join the checks of `authenticate` and `identify` in one function";
             self.failed.get_or_insert(invalid(text));
         }
-        self.inner.is_same_identity = Some(|one, other| one.downcast_ref::<I>() == other.downcast_ref::<I>());
         self.inner.authenticator = Some(Arc::new(move |credentials, peer| {
             let verdict = verify(credentials, peer);
             Box::pin(async move { Ok(Arc::new(verdict.await?) as Identity) })
@@ -280,10 +278,27 @@ impl ServerBuilder {
     /// cannot decide changes nothing, and the identity that it returns replaces the former one.
     ///
     /// If the client has [renewed its credentials](crate::Channel::set_credentials), the server tries the new ones first. They take the
-    /// place of the former ones if their identity is equal. So let `==` compare who the client is and what it may do, but not when its
-    /// token expires.
+    /// place of the former ones if they prove [the same identity](Self::same_identity). If they arrive only during the grace period,
+    /// they still keep the running calls and open streams alive.
     pub fn reauthenticate(mut self, every: impl Into<Option<Duration>>) -> Self {
         self.inner.rechecks.every = every.into();
+        self
+    }
+
+    /// Says whether two identities of the type `I` stand for the same client with the same rights. Calls and streams then outlive
+    /// their token if [the channel's next one](crate::Channel::set_credentials) has the same identity. Leave a token's expiry out of this.
+    ///
+    /// Strings, bytes, integers and `()` are compared without it. With another type and no comparison, a new token renews nothing.
+    ///
+    /// ```
+    /// # struct User { name: String, is_admin: bool }
+    /// let server = ucrpc_rpc::Server::builder()
+    ///     .same_identity(|old: &User, new| old.name == new.name && old.is_admin == new.is_admin);
+    /// # let _ = server;
+    /// ```
+    pub fn same_identity<I: 'static>(mut self, is_same: impl Fn(&I, &I) -> bool + Send + Sync + 'static) -> Self {
+        self.inner.same_identity =
+            Some(Box::new(move |old, new| Some(is_same(old.downcast_ref()?, new.downcast_ref()?))));
         self
     }
 

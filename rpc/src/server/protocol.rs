@@ -8,7 +8,7 @@ use std::task::Poll;
 use ucrpc_transport::{Connection, framing::Framer, log};
 
 use super::age::{Age, AgeTimer};
-use super::auth::recheck::Recheck;
+use super::auth::recheck::{Checked, Recheck};
 use super::metrics::monitor::{Monitor, Stay};
 use crate::call::Peer;
 use crate::call::shutdown::{ServerPhase, Ticket};
@@ -51,7 +51,9 @@ pub(crate) async fn serve(protocol: Arc<dyn Protocol>, mut ticket: Ticket, conne
     poll_fn(|cx| {
         ticket.note(cx);
         let phase = inner.life.phase();
-        if let Some(Poll::Ready(Err(status))) = recheck.as_mut().map(|recheck| recheck.poll(&inner, &peer, cx)) {
+        if let Some(Poll::Ready(Checked::Refused(status))) =
+            recheck.as_mut().map(|recheck| recheck.poll(&inner, &peer, cx))
+        {
             log!(info, peer = peer.remote(), %status, "a connected client is no longer admitted");
             own.iter().for_each(|own| _ = own.refusal.set(status.clone()));
             recheck = None;

@@ -71,8 +71,7 @@ pub(crate) struct ServerInner {
     pub(super) rechecks: Rechecks,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
-    /// Compares two results of the authenticator.
-    pub(super) is_same_identity: Option<fn(&Identity, &Identity) -> bool>,
+    pub(super) same_identity: Option<Box<super::auth::compare::Comparison>>,
     pub(super) naming: Option<Box<Naming>>,
     /// Calls without a trace have their span at `info` too.
     pub(super) info_spans: bool,

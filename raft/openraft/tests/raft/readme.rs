@@ -128,7 +128,6 @@ impl Register for Replica {
     }
 }
 
-#[derive(PartialEq)]
 enum Role {
     Replica,
     Client,

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::Dispatcher;
 
+use super::compare::compare_plain;
 use crate::alarm::until;
 use crate::call::{Identity, Peer};
 use crate::server::execution::panics;
@@ -43,9 +44,18 @@ impl ServerInner {
 
     /// Returns the identity that `credentials` prove, if it equals the one that `peer` has.
     pub(super) async fn confirm(&self, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Option<Identity> {
-        let (is_same, known) = self.is_same_identity.zip(peer.any_identity())?;
+        let known = peer.any_identity().filter(|known| self.can_compare(known))?;
         let found = self.ask(credentials, peer, on).await.ok()?;
-        panics::guard(self, || is_same(known, &found)).ok()?.then_some(found)
+        self.compare(known, &found)?.then_some(found)
+    }
+
+    pub(super) fn can_compare(&self, identity: &Identity) -> bool {
+        self.compare(identity, identity).is_some()
+    }
+
+    fn compare(&self, one: &Identity, other: &Identity) -> Option<bool> {
+        let by_program = || self.same_identity.as_ref().and_then(|compare| compare(one, other));
+        panics::guard(self, by_program).ok()?.or_else(|| compare_plain(one, other))
     }
 
     async fn ask(&self, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Result<Identity, Status> {
