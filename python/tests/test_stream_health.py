@@ -42,10 +42,14 @@ def test_an_idle_timeout_ends_a_stream_that_hangs() -> None:
     cancelled = threading.Event()
     with ucrpc.Server("auto://127.0.0.1:0", worker(cancelled=cancelled), workers=1) as server:
         channel = ucrpc.Channel(server.address, timeout=PATIENCE)
-        tokens = iter(channel.stream("test.Worker/tokens", idle_timeout=1)(pause=PATIENCE))
-        assert next(tokens) == 1
-        with pytest.raises(ucrpc.DeadlineExceeded, match="idle_timeout"):
-            next(tokens)
+        # On a busy machine, a short timeout may end the stream before its first token.
+        received: list[int] = []
+        idle_timeout = 0.05
+        while not received and idle_timeout < PATIENCE:
+            with pytest.raises(ucrpc.DeadlineExceeded, match="idle_timeout"):
+                received.extend(channel.stream("test.Worker/tokens", idle_timeout=idle_timeout)(pause=PATIENCE))
+            idle_timeout *= 2
+        assert received == [1]
         assert cancelled.wait(PATIENCE)
 
 

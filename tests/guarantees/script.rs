@@ -155,15 +155,16 @@ impl Script {
     }
 
     fn download(self: &Rc<Self>) {
-        let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
+        let is_repeatable = fastrand::bool();
+        let ((number, timeout), count) = (self.begin(true, is_repeatable), fastrand::usize(1..20));
         let order = Order { call: number, answer: count, carrier: carrier(), ..Order::default() };
-        // The mark must have no effect on a stream.
-        let call = self.client.list(order.into()).timeout(timeout).repeatable(fastrand::bool());
+        let call = self.client.list(order.into()).timeout(timeout).repeatable(is_repeatable);
         self.follow(number, timeout, async move { typed::check(order, call.await?, |it| it.payload).await });
     }
 
     fn upload(self: &Rc<Self>) {
-        let ((number, timeout), count) = (self.begin(true, false), fastrand::usize(1..20));
+        let is_repeatable = fastrand::bool();
+        let ((number, timeout), count) = (self.begin(true, is_repeatable), fastrand::usize(1..20));
         let stall = if self.world.settings.has_small_quota { STALL } else { Duration::ZERO };
         let order = Order { call: number, answer: count, wait: stall + time(22), log: None, carrier: carrier() };
         let message = |payload| EchoRequest { payload, ..EchoRequest::default() };
@@ -171,7 +172,7 @@ impl Script {
             .client
             .join(typed::messages(order, self.world.witness.attachments(), message))
             .metadata(ORDER, EchoRequest::from(order).payload);
-        let call = call.timeout(timeout).repeatable(fastrand::bool());
+        let call = call.timeout(timeout).repeatable(is_repeatable);
         self.follow(number, timeout, async move { call.await.map(drop) });
     }
 
@@ -183,6 +184,7 @@ impl Script {
             logs.len() - 1
         };
         let opening = self.client.echo(Order { call, log: Some(number), ..Order::default() }.into());
+        // The mark must have no effect on a stream of bytes.
         let opened = opening.repeatable(fastrand::bool()).open_stream(StreamConfig::default()).await;
         self.end(call, timeout, Some(opened.as_ref().map(drop).map_err(Status::clone)));
         Some(Writer { stream: opened.ok()?.1, number, calls: call + 1 })

@@ -77,6 +77,7 @@ const CASES: &[Case] = &[
     case!(streams::quiet_subscriptions_and_readers_that_leave_eject_nobody, DIRECT, 2),
     case!(streams::the_latency_of_a_stream_is_the_time_to_its_first_message, DIRECT, 2),
     case!(streams::an_idle_timeout_limits_each_wait_and_no_pause_of_the_reader, ALL, 3),
+    case!(streams::a_stream_does_not_wait_for_a_paused_server_to_open_it, WITH_HEARTBEATS, 2),
     case!(cluster::the_first_burst_waits_briefly_for_more_servers_than_the_first, WITH_HANDSHAKE, 2),
     case!(cluster::the_faster_channel_of_a_group_gets_the_calls, DIRECT, 2),
     case!(cluster::keys_stay_with_their_servers_in_a_list_that_exceeds_the_descriptors, DIRECT, 1),
@@ -97,6 +98,8 @@ const CASES: &[Case] = &[
     case!(revocation::a_token_that_is_renewed_under_load_fails_no_call, DIRECT, 2),
     case!(revocation::calls_and_streams_outlive_their_token_if_it_is_renewed, DIRECT, 1),
     case!(revocation::only_a_valid_token_of_the_same_identity_renews_a_stream, &[Network::Unix], 1),
+    case!(revocation::a_renewal_that_arrives_in_the_grace_period_saves_a_stream, DIRECT, 1),
+    case!(revocation::a_programs_own_identities_are_renewed_only_with_its_comparison, &[Network::Unix], 1),
     case!(revocation::a_token_that_works_once_needs_no_recheck, DIRECT, 1),
 ];
 

@@ -156,3 +156,33 @@ pub(crate) fn an_idle_timeout_limits_each_wait_and_no_pause_of_the_reader(world:
     };
     world.block_on(slow_reader);
 }
+
+pub(crate) fn a_stream_does_not_wait_for_a_paused_server_to_open_it(world: &mut World) {
+    (0..2).for_each(|_| world.add_server(Pace::Awaits));
+    let pause = ms(20_000);
+    // Each case has the mark and the idle timeout of its streams, and the least and most time that a stream of the paused server takes.
+    for (id, (is_repeatable, idle_timeout, time)) in [
+        (true, None, ms(100)..ms(3000)),
+        (false, None, pause..pause + ms(1000)),
+        (false, Some(ms(300)), ms(300)..ms(300) + SLACK),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let client = EchoClient::new(cluster(world, |channel| channel.balance(Balance::Turns).timeout(None)));
+        world.nodes[0].paused_until = crate::clock::now() + pause;
+        let list = || client.list(request(id as u32, ms(0))).repeatable(is_repeatable).idle_timeout(idle_timeout);
+        let streams = [(); 2].map(|()| world.spawn(read_all(list())));
+        let mut ends = streams.map(|stream| world.join(stream));
+        ends.sort_by_key(|(_, took)| *took);
+
+        let [(quick, _), (slow, took)] = ends;
+        quick.unwrap();
+        assert!(time.contains(&took), "case {id}: {took:?}");
+        assert_eq!(slow.is_err_and(|status| status.message().contains("idle_timeout")), idle_timeout.is_some());
+        let failures: Vec<_> = client.caller().health().iter().map(|server| server.failures).collect();
+        assert_eq!(failures, [(id != 1).into(), 0], "case {id}");
+        world.run_for(pause + ms(1000));
+    }
+    assert!(world.log.runs().iter().all(|run| run.ended.is_some()), "a handler was not cancelled");
+}

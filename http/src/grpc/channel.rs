@@ -121,6 +121,22 @@ impl GrpcChannel {
         }))
     }
 
+    /// Waits for a stream's opening or its next message, but not beyond its idle timeout.
+    async fn unless_idle<T>(
+        &self,
+        idle: &mut Option<IdleTimer>,
+        next: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let mut next = pin!(next);
+        let in_time = poll_fn(|cx| match (next.as_mut().poll(cx), &mut *idle) {
+            (Poll::Pending, Some(idle)) => idle.poll(&self.0.link.dispatcher, cx).map(Err),
+            (polled, _) => polled,
+        });
+        let result = in_time.await;
+        idle.iter_mut().for_each(IdleTimer::stop);
+        result
+    }
+
     /// Starts a call that gets a stream. `decode` turns each reply into what the caller gets.
     fn for_many<T: Send + 'static>(
         &self,
@@ -131,13 +147,13 @@ impl GrpcChannel {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         Box::pin(async move {
             let (deadline, mut opened) = (call.options.deadline, None);
-            let idle = call.options.idle_timeout.map(IdleTimer::new);
+            let mut idle = call.options.idle_timeout.map(IdleTimer::new);
             let work = async {
                 passed?;
                 let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
                 Ok(opened.insert(exchange).response())
             };
-            let result = channel.within(deadline, work).await;
+            let result = channel.unless_idle(&mut idle, channel.within(deadline, work)).await;
             let result = watch.respond(result);
             let response = result.inspect_err(|status| watch.end.report(Err(status)))?;
 
@@ -170,16 +186,10 @@ impl<T> Replies<T> {
         let message = match &mut self.exchange {
             Some(exchange) => {
                 let channel = &self.watch.channel;
-                let mut next = std::pin::pin!(channel.within(self.deadline, exchange.next()));
-                let in_time = std::future::poll_fn(|cx| match (next.as_mut().poll(cx), &mut self.idle) {
-                    (Poll::Pending, Some(idle)) => idle.poll(&channel.0.link.dispatcher, cx).map(Err),
-                    (polled, _) => polled,
-                });
-                in_time.await.transpose()
+                channel.unless_idle(&mut self.idle, channel.within(self.deadline, exchange.next())).await.transpose()
             }
             None => None,
         };
-        self.idle.iter_mut().for_each(IdleTimer::stop);
         Some((self.pass(message)?, self))
     }
 

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::Dispatcher;
 
+use super::inner::ChannelInner;
 use crate::alarm::Alarm;
+use crate::call::CallOptions;
 use crate::testing::{PausedClock, PausedTimer};
 use crate::{Code, Status};
 
@@ -21,15 +23,18 @@ pub struct IdleTimer {
 
 debug!(IdleTimer, |this| timeout: this.timeout);
 
+impl ChannelInner {
+    /// The timer of a stream with these options, if it has an idle timeout. It follows the paused clock of a test too.
+    pub(super) fn idle_timer(&self, options: &CallOptions) -> Option<IdleTimer> {
+        let timeout = options.idle_timeout.or(self.idle_timeout).filter(|timeout| *timeout != Duration::MAX)?;
+        Some(IdleTimer { paused: self.paused.clone().unwrap_or_default(), ..IdleTimer::new(timeout) })
+    }
+}
+
 impl IdleTimer {
     /// A timer that does not run yet.
     pub fn new(timeout: Duration) -> Self {
         Self { timeout, wait: None, alarm: Alarm::default(), paused: Weak::new() }
-    }
-
-    /// Makes the timer follow the paused clock of a test too.
-    pub(super) fn with_clock(self, paused: Option<&Weak<PausedClock>>) -> Self {
-        Self { paused: paused.cloned().unwrap_or_default(), ..self }
     }
 
     /// Ends the current wait, because the reader has got a message.

@@ -31,8 +31,8 @@ impl<C, Req, T> Call<C, Req, Streaming<T>> {
     /// Fails the stream with [`Code::ERPCTIMEDOUT`] when its reader has waited this long for one message, and cancels the call. The
     /// balancer counts that as a failure of the server.
     ///
-    /// The first wait begins when the stream is open, and time that the reader spends elsewhere does not count. A large message must
-    /// arrive whole within the timeout. `None` lifts [the channel's limit](super::ChannelBuilder::idle_timeout), as a subscription needs.
+    /// It also limits the wait for the server to open the stream. Connecting does not count, and neither does time that the reader spends
+    /// elsewhere. A large message must arrive whole within the timeout. `None` lifts [the channel's limit](super::ChannelBuilder::idle_timeout), as a subscription needs.
     pub fn idle_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.idle_timeout = Some(timeout.into().unwrap_or(Duration::MAX));
         self
@@ -126,8 +126,7 @@ impl Opened {
         let deadline = call.options.deadline;
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
-        let idle_timeout = call.options.idle_timeout.or(channel.inner.idle_timeout);
-        let idle = idle_timeout.map(|timeout| IdleTimer::new(timeout).with_clock(channel.inner.paused.as_ref()));
+        let idle = channel.inner.idle_timer(&call.options);
         let mut call = OpenStream::start(channel, call, opens);
         Box::pin(async move {
             let (response, stream, end) = std::future::poll_fn(move |cx| call.poll_open(cx)).await?;

@@ -7,6 +7,7 @@ use crate::alarm::Alarm;
 use crate::call::Decoded;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::ending::CallEnd;
+use crate::client::idle_timer::IdleTimer;
 use crate::client::subchannels::Search;
 use crate::mux::Owner;
 use crate::streaming::StreamConfig;
@@ -42,6 +43,8 @@ pub(super) struct Extended {
     pub(super) deadline: Deadline,
     pub(super) opens: Option<Opens>,
     pub(super) stream: Option<Owner>,
+    /// Limits how long each attempt waits for the response that opens the stream.
+    pub(super) idle: Option<Box<IdleTimer>>,
     /// Reports the end of a call that `opens` a stream, until that stream takes it over.
     pub(super) end: Option<CallEnd>,
     /// A second attempt, sent while the first is still in flight.
