@@ -5,11 +5,11 @@ use testkit::echo::{Service, Way};
 use testkit::relay::{Pass, Relay};
 use tokio::sync::mpsc;
 use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
-use ucrpc::{Bytes, CallContext, Channel, MemoryRegion, Server, Status};
+use ucrpc::{Bytes, CallContext, Channel, Dispatcher, DispatcherConfig, MemoryRegion, Server, Status};
 
 use crate::case::{
-    Case, EVERYWHERE, EchoRequest, EchoResponse, Over, Peer, TCP, cases, echo_client::EchoClient, echo_server::Echo,
-    parent_line,
+    Case, EVERYWHERE, EchoRequest, EchoResponse, Over, Peer, SHM, TCP, cases, echo_client::EchoClient,
+    echo_server::Echo, parent_line,
 };
 use crate::serving::{LONG, serve};
 
@@ -17,6 +17,7 @@ pub const CASES: &[Case] = cases![
     a_retry_fills_the_range_that_a_broken_response_has_torn: &[TCP],
     a_closed_stream_arrives_although_its_sender_exits: EVERYWHERE,
     an_exit_waits_for_as_long_as_a_slow_link_takes: &[TCP],
+    an_exit_does_not_wait_for_a_busy_server_that_has_confirmed_its_stream: &[TCP, SHM],
     sends_and_exits: &[],
 ];
 
@@ -81,6 +82,29 @@ async fn an_exit_waits_for_as_long_as_a_slow_link_takes(over: &'static Over) {
     assert!(reports.recv().await.unwrap().unwrap().into_iter().eq(lengths(0)));
 }
 
+/// The server's dispatcher is blocked from before the exit until after it.
+async fn an_exit_does_not_wait_for_a_busy_server_that_has_confirmed_its_stream(over: &'static Over) {
+    /// An exit that waits for the connection to close takes the whole `linger`.
+    const LINGER: std::time::Duration = std::time::Duration::from_secs(5);
+    let (report, mut reports) = mpsc::unbounded_channel();
+    let on = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+    let server = serve(over, Server::builder().on(&on), Reads(report));
+    let mut sender = Peer::start(over.name, "sends_and_exits");
+    sender.write_line(&format!("stay 0 {}", server.address()));
+    assert!(reports.recv().await.unwrap().unwrap().into_iter().eq(lengths(0)));
+    assert_eq!(sender.read_line(), "confirmed");
+
+    let ((release, released), (blocks, is_blocked)) =
+        (std::sync::mpsc::channel::<()>(), tokio::sync::oneshot::channel());
+    on.spawn_task(move || async move { _ = (blocks.send(()), released.recv()) });
+    is_blocked.await.unwrap();
+    let began = std::time::Instant::now();
+    sender.write_line("leave");
+    assert!(tokio::task::spawn_blocking(move || sender.wait()).await.unwrap().success());
+    assert!(began.elapsed() < LINGER, "{:?}", began.elapsed());
+    drop(release);
+}
+
 async fn sends_and_exits(_: &'static Over) {
     let order = parent_line().unwrap();
     let [end, large, address] = Vec::from_iter(order.split(' ')).try_into().unwrap();
@@ -89,6 +113,12 @@ async fn sends_and_exits(_: &'static Over) {
     let bytes = Bytes::from(vec![7; 1 << 20]);
     for len in lengths(large.parse().unwrap()) {
         stream.send(bytes.slice(..len)).await.unwrap();
+    }
+    if end == "stay" {
+        stream.finish().await.unwrap();
+        println!("confirmed");
+        parent_line().unwrap();
+        return;
     }
     stream.close();
     if end == "exit" {

@@ -95,6 +95,8 @@ fn a_handler_runs_only_for_its_own_kind_of_stream(bed: &Bed) {
                 let both =
                     "as `(stream Request) returns (stream Response)`, but the server has `(Request) returns (stream";
                 assert!(result.unwrap_err().message().contains(both));
+            } else if believed == "Bytes" && !agrees {
+                assert!(result.unwrap_err().message().ends_with("without `open_stream`"));
             }
         }
     }

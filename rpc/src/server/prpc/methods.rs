@@ -35,11 +35,17 @@ impl Found {
         if actual == expected {
             return Ok(());
         }
-        let text = format!(
-            "the client calls {called} as `{}`, but the server has `{}`: give both the same declaration",
-            expected.signature(),
-            actual.signature()
-        );
+        let declared = actual.signature();
+        let text = match expected {
+            StreamKind::Bytes => format!(
+                "the client opens a stream of bytes beside {called}, which needs a method without `stream`, but the server has \
+                 `{declared}`: call it with that declaration, and without `open_stream`"
+            ),
+            _ => format!(
+                "the client calls {called} as `{}`, but the server has `{declared}`: give both the same declaration",
+                expected.signature()
+            ),
+        };
         Err(Status::new(Code::EREQUEST, text))
     }
 }
