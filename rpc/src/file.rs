@@ -383,7 +383,7 @@ impl CallContext {
                     .map_or_else(|other| other, |block| charge.attach_to(block).into());
             }
         }
-        if !self.response.attachment.is_empty() {
+        if self.has_response_attachment() {
             charge(self);
         }
     }

@@ -32,7 +32,8 @@ impl<C, Req, T> Call<C, Req, Streaming<T>> {
     /// balancer counts that as a failure of the server.
     ///
     /// It also limits the wait for the server to open the stream. Connecting does not count, and neither does time that the reader spends
-    /// elsewhere. A large message must arrive whole within the timeout. `None` lifts [the channel's limit](super::ChannelBuilder::idle_timeout), as a subscription needs.
+    /// elsewhere. A large message must arrive whole within the timeout.
+    /// `None` lifts [the channel's limit](super::ChannelBuilder::idle_timeout), as a subscription needs.
     pub fn idle_timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
         self.options.idle_timeout = Some(timeout.into().unwrap_or(Duration::MAX));
         self
