@@ -4,6 +4,7 @@ import asyncio
 import dataclasses
 import decimal
 import functools
+import os
 import random
 import re
 import struct
@@ -19,6 +20,7 @@ from support import PATIENCE, listen_address, run_script
 import ucrpc
 from ucrpc import _native
 from ucrpc._arrays import _arrow, _arrow_check, _layout
+from ucrpc._arrays._arrow_trim import trim
 
 WORDS = ["a", None, "ü", "longer than twelve bytes", "a"]
 MIXED = pa.record_batch(
@@ -193,13 +195,13 @@ def test_a_generator_may_reuse_the_memory_of_a_batch(channel: ucrpc.Channel) -> 
 
 def test_an_item_is_an_empty_message_with_a_stream_of_the_ipc_format(channel: ucrpc.Channel) -> None:
     # The second small batch is written with a schema from the cache.
-    streams = [ipc(it) for it in (MIXED, LARGE.slice(0, 3), LARGE.slice(0, 4), LARGE)]
+    streams = [ipc(it) for it in (trim(MIXED), LARGE.slice(0, 3), LARGE.slice(0, 4), LARGE)]
     received = channel.open("test.Data/batches", [ucrpc.Attached(b"", it) for it in streams]).with_attachments()
     assert [(message, data.tobytes()) for message, data in received] == [(b"", it) for it in streams]
 
 
 def test_a_call_by_name_sends_a_batch_and_gets_its_bytes(channel: ucrpc.Channel) -> None:
-    assert channel.bind("test.Data/batch")(value=MIXED).tobytes() == ipc(MIXED)
+    assert channel.bind("test.Data/batch")(value=MIXED).tobytes() == ipc(trim(MIXED))
 
 
 def test_values_that_do_not_fit_are_refused(channel: ucrpc.Channel) -> None:
@@ -321,6 +323,73 @@ def test_a_slice_carries_only_its_own_rows(leaf: str, nesting: str) -> None:
     stream = _arrow.write(table)
     assert mails_in(stream) == {7, 900, 901}
     assert_same([_arrow.read(pa.Table, stream)], [table])
+
+
+HIDDEN = np.arange(ROWS) % 3 == 1
+MASKS: dict[str, Callable[[Any], Any]] = {
+    "struct": lambda it: pa.StructArray.from_arrays([it], ["a"], mask=pa.array(HIDDEN)),
+    "required": lambda it: pa.StructArray.from_arrays(
+        [it], fields=[pa.field("a", it.type, False)], mask=pa.array(HIDDEN)
+    ),
+    "list": lambda it: pa.ListArray.from_arrays(STEPS, it, mask=pa.array(HIDDEN)),
+    "large list": lambda it: pa.LargeListArray.from_arrays(STEPS.cast("int64"), it, mask=pa.array(HIDDEN)),
+    "list view": lambda it: pa.ListViewArray.from_arrays(STEPS[:ROWS], [1] * ROWS, it, mask=pa.array(HIDDEN)),
+    "fixed list": lambda it: pa.FixedSizeListArray.from_arrays(it, 1, mask=pa.array(HIDDEN)),
+    "map": lambda it: pa.MapArray.from_arrays(STEPS, STEPS[:ROWS], it, mask=pa.array(HIDDEN)),
+    "sparse union": lambda it: pa.UnionArray.from_sparse(pa.array(HIDDEN.astype("int8")), [it, ZEROS]),
+}
+FIXED = pa.array([it.encode() for it in MAILS], pa.binary(25))
+
+
+def masked(leaf: Any) -> Any:
+    """Only the bitmap changes, as in `pyarrow.array(values, mask=...)`."""
+    buffers = [pa.array(~HIDDEN).buffers()[1], *leaf.buffers()[1:]]
+    if isinstance(leaf, pa.DictionaryArray):
+        return pa.DictionaryArray.from_buffers(leaf.type, ROWS, buffers, leaf.dictionary)
+    return pa.Array.from_buffers(leaf.type, ROWS, buffers)
+
+
+def assert_hidden(column: Any) -> None:
+    whole = pa.record_batch({"x": column})
+    for rows in (range(ROWS), range(2, 30), range(2, 30), range(1, 2)):
+        sent = whole.slice(rows[0], len(rows))
+        for value in (sent, pa.table(sent)):
+            stream = _arrow.write(value)
+            assert mails_in(stream) == {it for it in rows if not HIDDEN[it]}
+            assert_same([_arrow.read(type(value), stream)], [value])
+
+
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_nothing_travels_under_a_null_or_in_an_unselected_slot(nesting: str) -> None:
+    for number, leaf in enumerate([*LEAVES.values(), FIXED]):
+        assert_hidden(NESTINGS[nesting](masked(leaf)))
+        for mask in list(MASKS.values())[slice(None) if os.environ.get("UCRPC_LONG") else slice(number % 3, None, 3)]:
+            assert_hidden(mask(NESTINGS[nesting](leaf)))
+    for mask in MASKS.values():
+        assert_hidden(NESTINGS[nesting](mask(LEAVES["string"])))
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [pa.bool_(), pa.int8(), pa.float16(), pa.float64(), pa.timestamp("s"), pa.month_day_nano_interval()],
+    ids=str,
+)
+def test_the_bytes_of_a_batch_do_not_depend_on_its_hidden_numbers(kind: Any) -> None:
+    def written(hidden: int, rows: int) -> bytes:
+        is_hidden = HIDDEN | (np.arange(ROWS) >= rows)
+        data = np.where(is_hidden, hidden, 1).astype("uint8")
+        data = np.packbits(data > 0, bitorder="little") if kind == pa.bool_() else np.repeat(data, kind.byte_width)
+        column = masked(pa.Array.from_buffers(kind, ROWS, [None, pa.py_buffer(data)]))
+        return bytes(_arrow.write(pa.record_batch({"x": column}).slice(0, rows)))
+
+    for rows in (ROWS, 997, 3):
+        assert written(0, rows) == written(7, rows) == written(0, rows)
+
+
+def test_a_field_that_is_not_nullable_gets_no_nulls() -> None:
+    for leaf in (*LEAVES.values(), NESTINGS["struct"](FIXED), NESTINGS["list"](FIXED)):
+        batch = _arrow.read(pa.RecordBatch, _arrow.write(pa.record_batch({"x": MASKS["required"](leaf)})))
+        assert batch["x"].field(0).null_count == 0
 
 
 def views_of(text: bytes, ranges: Sequence[tuple[int, int] | None]) -> Any:

@@ -4,6 +4,7 @@ pyarrow is never imported here. A program that has one of its values or annotati
 """
 
 import functools
+import struct
 import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple
@@ -11,9 +12,9 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from .. import _native
-from ._arrow_check import validate
-from ._arrow_parts import refers
-from ._arrow_trim import has_width, trim
+from ._arrow_check import is_quick, validate
+from ._arrow_parts import has_width, is_text, refers
+from ._arrow_trim import trim
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
 
@@ -60,11 +61,21 @@ class _Written(NamedTuple):
     max_rows: float
     """A batch with more rows probably has more than `_SMALL` bytes."""
     row_bytes: int
-    """A batch whose buffers have exactly this many bytes for each row is no slice. It is -1 if rows vary."""
+    """The bytes of the numbers and offsets in one row, or -1 if it has other types."""
+    texts: list[int]
+    """The positions of the columns with offsets."""
+    is_flat: bool
+    """No column has children, so only nulls can hide data."""
 
 
 # The schemas that were written last. Threads replace the whole tuple.
 _recent: tuple[_Written, ...] = ()
+
+
+@functools.cache
+def _options() -> Any:
+    """Without explicit options, variables of the environment could select an old format."""
+    return sys.modules["pyarrow"].ipc.IpcWriteOptions()
 
 
 def write(value: Any) -> Any:
@@ -74,17 +85,21 @@ def write(value: Any) -> Any:
     is_new_batch = type(value) is pyarrow.RecordBatch
     for known in _recent if is_new_batch else ():
         if known.schema.equals(schema, True):
-            if value.num_rows <= known.max_rows:
-                if value.get_total_buffer_size() != value.num_rows * known.row_bytes:
-                    # At this size, a copy is the quickest way to `trim`.
-                    value = pyarrow.concat_batches([value])
+            if (rows := value.num_rows) <= known.max_rows:
+                size = rows * known.row_bytes
+                for at in known.texts if rows and size > 0 else ():
+                    size += 4 + struct.unpack_from("i", value.column(at).buffers()[1], 4 * rows)[0]
+                # With a bitmap or with further rows, the buffers are larger.
+                if value.get_total_buffer_size() != size:
+                    # At this size, a copy is the quickest way to leave other rows behind.
+                    is_plain = known.is_flat and not any([it.null_count for it in value.columns])
+                    value = pyarrow.concat_batches([value]) if is_plain else trim(value)
                 return _native.copy_of([known.message, value.serialize(), _END])
             is_new_batch = False
             break
 
     pieces = _Pieces()
-    # Without explicit options, variables of the environment could select an old format.
-    writer = pyarrow.RecordBatchStreamWriter(pieces, schema, options=pyarrow.ipc.IpcWriteOptions())
+    writer = pyarrow.RecordBatchStreamWriter(pyarrow.PythonFile(pieces, "w"), schema, options=_options())
     writer.write(trim(value))
     writer.close()
     stream = _native.copy_of(pieces.written)
@@ -92,8 +107,11 @@ def write(value: Any) -> Any:
     if is_new_batch and len(stream) <= _SMALL and value.num_rows and (message := _lone_schema(stream)):
         types = schema.types
         if not any(map(refers, types)):
-            row_bytes = sum(it.byte_width for it in types) if all(map(has_width, types)) else -1
-            known = _Written(schema, message, _SMALL * value.num_rows / len(stream), row_bytes)
+            texts = [at for at, it in enumerate(types) if is_text(it)]
+            widths = [it.byte_width for it in types if has_width(it)] + [4] * len(texts)
+            row_bytes = sum(widths) if len(widths) == len(types) else -1
+            is_flat = not any(it.num_fields for it in types)
+            known = _Written(schema, message, _SMALL * value.num_rows / len(stream), row_bytes, texts, is_flat)
             _recent = (known, *_recent[: _SCHEMAS - 1])
     return stream
 
@@ -127,10 +145,10 @@ def _lone_schema(stream: Any) -> bytes | None:
 
 @functools.lru_cache(maxsize=_SCHEMAS)
 def _parse_schema(message: bytes) -> tuple[Any, bool]:
-    """The schema, and whether pyarrow's own validation takes linear time for it."""
+    """The schema, and whether pyarrow's own validation takes linear time for one batch of it."""
     pyarrow = sys.modules["pyarrow"]
     schema = pyarrow.ipc.read_schema(pyarrow.py_buffer(message))
-    return schema, not any(map(refers, schema.types))
+    return schema, is_quick(schema.types, 1)
 
 
 def to_array(value: Any) -> Array:
@@ -153,9 +171,9 @@ def read(kind: Any, stream: Any) -> Any:
 
         parsed, is_flat = (None, False) if schema is None else _parse_schema(schema)
         if kind is pyarrow.Table:
-            value = pyarrow.RecordBatchStreamReader(buffer).read_all()
+            value = pyarrow.RecordBatchStreamReader(pyarrow.BufferReader(buffer)).read_all()
         elif schema is None:
-            value = _only_batch(list(pyarrow.RecordBatchStreamReader(buffer)))
+            value = _only_batch(list(pyarrow.RecordBatchStreamReader(pyarrow.BufferReader(buffer))))
         else:
             value = pyarrow.ipc.read_record_batch(buffer.slice(len(schema)), parsed)
 

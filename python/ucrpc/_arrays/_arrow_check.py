@@ -9,10 +9,24 @@ import numpy as np
 
 from ._arrow_parts import LENGTH, MAX_INLINE, Text, children_of, identity, is_view, numbers, pyarrow, refers, views_of
 
+# pyarrow may check dictionaries this often in all, even if they are one and the same.
+_MAX_REPEATS = 4
+
+
+def is_quick(types: list[Any], chunks: int) -> bool:
+    """Returns true if pyarrow's own validation takes linear time for columns of these types."""
+    dictionaries = 0
+    for kind in filter(refers, types):
+        if not isinstance(kind, pyarrow().DictionaryType) or refers(kind.value_type):
+            return False
+        dictionaries += 1
+    return dictionaries * chunks <= _MAX_REPEATS
+
 
 def validate(value: Any, length: int) -> None:
     """Checks a batch or a table from a stream of `length` bytes. Raises `ValueError` or an exception of pyarrow."""
-    if not any(map(refers, value.schema.types)):
+    chunks = value.column(0).num_chunks if isinstance(value, pyarrow().Table) and value.num_columns else 1
+    if is_quick(value.schema.types, chunks):
         value.validate(full=True)
         return
 
@@ -30,11 +44,10 @@ class _Checker:
         self._dictionaries: set[tuple[Any, ...]] = set()
 
     def check(self, chunks: list[Any]) -> None:
-        if chunks and not _is_leaf(kind := chunks[0].type):
+        if chunks and not _is_leaf(chunks[0].type):
             # This covers all but the bounds of indices, the dictionaries, and the encoding of text behind views.
-            bare = _bare(kind)
             for it in chunks:
-                (it if bare is kind else it.view(bare)).validate(full=True)
+                _bare(it).validate(full=True)
         self._check_leaves(chunks)
 
     def _check_leaves(self, chunks: list[Any]) -> None:
@@ -73,17 +86,27 @@ def _is_leaf(kind: Any) -> bool:
     return isinstance(kind, pyarrow().DictionaryType) or is_view(kind)
 
 
-def _bare(kind: Any) -> Any:
-    """The type with the same layout that has integers for dictionaries, and bytes for the text behind views."""
-    arrow = pyarrow()
-    if not refers(kind):
-        return kind
-    if isinstance(kind, arrow.BaseExtensionType):
-        return _bare(kind.storage_type)
-    if _is_leaf(kind):
-        return arrow.binary_view() if is_view(kind) else kind.index_type
+def _bare(array: Any) -> Any:
+    """The same memory with integers for dictionaries, and bytes for the text behind views.
 
-    fields = [it.with_type(_bare(it.type)) for it in map(kind.field, range(kind.num_fields))]
+    `view` cannot do that for a whole array, because it gives runs inside a list the length of that list.
+    """
+    arrow, kind = pyarrow(), array.type
+    if not refers(kind):
+        return array
+    if isinstance(kind, arrow.BaseExtensionType):
+        return _bare(array.storage)
+    if _is_leaf(kind):
+        return array.view(arrow.binary_view() if is_view(kind) else kind.index_type)
+
+    children = list(map(_bare, children_of(array)))
+    bare = _with_fields(kind, [kind.field(at).with_type(it.type) for at, it in enumerate(children)])
+    buffers = array.buffers()[: kind.num_buffers]
+    return arrow.Array.from_buffers(bare, len(array), buffers, array.null_count, children=children)
+
+
+def _with_fields(kind: Any, fields: list[Any]) -> Any:
+    arrow = pyarrow()
     if isinstance(kind, arrow.StructType):
         return arrow.struct(fields)
     if isinstance(kind, arrow.UnionType):
@@ -105,11 +128,8 @@ def _bare(kind: Any) -> Any:
 
 def _check_views(array: Any) -> None:
     arrow, buffers = pyarrow(), array.buffers()
-    lengths = numbers(array, buffers[1], "4i4")[:, LENGTH]
-    if (
-        array.type == arrow.binary_view()
-        or lengths.view(np.uint32).sum(dtype=np.uint64) <= 2 * array.get_total_buffer_size()
-    ):
+    lengths = numbers(array, buffers[1], "4u4")[:, LENGTH]
+    if array.type == arrow.binary_view() or lengths.sum(dtype=np.uint64) <= 2 * array.get_total_buffer_size():
         array.validate(full=True)
         return
 

@@ -2,6 +2,7 @@
 
 import functools
 import sys
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -19,11 +20,29 @@ def pyarrow() -> Any:
 
 
 def is_view(kind: Any) -> bool:
-    return bool(pyarrow().types.is_string_view(kind) or pyarrow().types.is_binary_view(kind))
+    return kind.id in (pyarrow().lib.Type_STRING_VIEW, pyarrow().lib.Type_BINARY_VIEW)
 
 
 def is_list_view(kind: Any) -> bool:
     return isinstance(kind, pyarrow().ListViewType | pyarrow().LargeListViewType)
+
+
+def is_text(kind: Any) -> bool:
+    """Returns true for strings and bytes with offsets of 32 bits."""
+    return kind.id in (pyarrow().lib.Type_STRING, pyarrow().lib.Type_BINARY)
+
+
+def has_width(kind: Any) -> bool:
+    """Returns true for the usual types whose rows are whole bytes in one buffer, such as numbers and times."""
+    return kind.id in _ids_with_width()
+
+
+@functools.cache
+def _ids_with_width() -> set[int]:
+    arrow = pyarrow()
+    numbers = [arrow.from_numpy_dtype(np.dtype(it)) for it in "bhilBHILefd"]
+    times = arrow.date32(), arrow.date64(), arrow.time32("s"), arrow.time64("us"), arrow.timestamp("s")
+    return {it.id for it in (*numbers, *times, arrow.duration("s"), arrow.decimal128(1), arrow.decimal256(1))}
 
 
 def refers(kind: Any) -> bool:
@@ -62,9 +81,13 @@ def identity(array: Any) -> list[Any]:
     return parts
 
 
+# NumPy takes long to parse a name such as "4i4".
+_dtype: Callable[[Any], np.dtype[Any]] = functools.lru_cache(maxsize=64)(np.dtype)
+
+
 def numbers(array: Any, buffer: Any, dtype: Any) -> Array:
     """One number or record for each row of `array`, from one of its buffers."""
-    dtype = np.dtype(dtype)
+    dtype = _dtype(dtype)
     if not len(array):
         return np.empty(0, dtype)
     return np.frombuffer(buffer, dtype, len(array), array.offset * dtype.itemsize)

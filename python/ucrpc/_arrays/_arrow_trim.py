@@ -4,10 +4,13 @@ pyarrow's writer sends whole dictionaries and all text behind views, and pads a 
 """
 
 import collections
+import operator
+import struct
 from typing import Any
 
 import numpy as np
 
+from ._arrow_clear import clear, may_hide
 from ._arrow_parts import (
     BUFFER,
     LENGTH,
@@ -17,8 +20,10 @@ from ._arrow_parts import (
     Text,
     bitmap_of,
     children_of,
+    has_width,
     identity,
     is_list_view,
+    is_text,
     is_view,
     numbers,
     pyarrow,
@@ -34,29 +39,28 @@ def trim(value: Any) -> Any:
     is_table = isinstance(value, pyarrow().Table)
     columns, has_changed = value.columns, False
     for at, column in enumerate(columns):
-        if refers(column.type) or not _is_tight(column):
-            chunks = _trim(column.chunks if is_table else [column])
-            columns[at] = pyarrow().chunked_array(chunks, column.type) if is_table else chunks[0]
+        kind = column.type
+        if (
+            has_width(kind)
+            and not column.null_count
+            and column.get_total_buffer_size() == len(column) * kind.byte_width
+        ):
+            continue
+        originals = column.chunks if is_table else [column]
+        if any(map(operator.is_not, chunks := _trim(originals), originals)):
+            columns[at] = pyarrow().chunked_array(chunks, kind) if is_table else chunks[0]
             has_changed = True
     return type(value).from_arrays(columns, schema=value.schema) if has_changed else value
-
-
-def _is_tight(column: Any) -> bool:
-    """Returns true if the rows cover all of the column's buffers. `nbytes` is the slower way to tell."""
-    size = column.get_total_buffer_size()
-    return bool((has_width(column.type) and size == len(column) * column.type.byte_width) or size == column.nbytes)
-
-
-def has_width(kind: Any) -> bool:
-    """Returns true for numbers and times, whose rows are whole bytes in one buffer."""
-    types = pyarrow().types
-    return bool(types.is_primitive(kind) and not (types.is_boolean(kind) or types.is_null(kind)))
 
 
 def _trim(chunks: list[Any]) -> list[Any]:
     if not chunks:
         return []
     arrow, kind = pyarrow(), chunks[0].type
+    if any(map(may_hide, chunks)):
+        chunks = list(map(clear, chunks))
+    if has_width(kind) or is_text(kind):
+        return list(map(_trim_flat, chunks))
     if isinstance(kind, arrow.BaseExtensionType):
         return [arrow.ExtensionArray.from_storage(kind, it) for it in _trim([it.storage for it in chunks])]
     if isinstance(kind, arrow.DictionaryType):
@@ -77,15 +81,22 @@ def _trim(chunks: list[Any]) -> list[Any]:
 def _trim_flat(array: Any) -> Any:
     """Ends the buffers of numbers and strings with the last row, and copies other types."""
     arrow, kind = pyarrow(), array.type
-    is_text = kind in (arrow.string(), arrow.binary())
-    if not (len(array) and (is_text or has_width(kind))):
-        return arrow.concat_arrays([array])
+    if not (len(array) and (is_text(kind) or has_width(kind))):
+        # The last byte of a slice of booleans has the bits of further rows.
+        is_tight = not (array.offset or arrow.types.is_boolean(kind)) and array.get_total_buffer_size() == array.nbytes
+        return array if is_tight else arrow.concat_arrays([array])
 
     bitmap, *buffers = array.buffers()
     start, end = array.offset, array.offset + len(array)
-    if is_text:
-        offsets = buffers[0].slice(4 * start, 4 * (len(array) + 1))
-        buffers = [offsets, buffers[1].slice(0, np.frombuffer(offsets, np.int32)[-1])]
+    # The last byte of a bitmap may have the bits of further rows.
+    is_whole = not start and (bitmap is None or not end % 8 or not bitmap[end // 8] >> end % 8)
+    if is_text(kind):
+        size = struct.unpack_from("i", buffers[0], 4 * end)[0]
+        if is_whole and (buffers[0].size, buffers[1].size) == (4 * end + 4, size):
+            return array
+        buffers = [buffers[0].slice(4 * start, 4 * (len(array) + 1)), buffers[1].slice(0, size)]
+    elif is_whole and buffers[0].size == end * kind.byte_width:
+        return array
     else:
         buffers = [buffers[0].slice(start * kind.byte_width, (end - start) * kind.byte_width)]
     return arrow.Array.from_buffers(kind, len(array), [bitmap_of(validity(array, bitmap)), *buffers])
@@ -132,6 +143,8 @@ def _select(array: Any, rows: Array) -> Any:
 def _trim_dictionaries(chunks: list[Any]) -> list[Any]:
     """Each dictionary keeps the values that its chunks use, in their order."""
     arrow, kind = pyarrow(), chunks[0].type
+    if len(chunks) == 1 and _uses_all_values(chunks[0]):
+        return chunks
     sharing = collections.defaultdict(list)
     for at, it in enumerate(chunks):
         sharing[tuple(identity(it.dictionary))].append(at)
@@ -157,6 +170,21 @@ def _trim_dictionaries(chunks: list[Any]) -> list[Any]:
     return trimmed
 
 
+def _uses_all_values(array: Any) -> bool:
+    """A quick test that passes for what `dictionary_encode` has made of a column without nulls."""
+    kind, dictionary = array.type.index_type, array.dictionary
+    bitmap, data = array.buffers()
+    if bitmap is not None or data is None or data.size != len(array) * kind.byte_width:
+        return False
+    # A long column mostly shows all of its values early.
+    early = np.frombuffer(data, f"u{kind.byte_width}")[: 16 * len(dictionary)]
+    if not 0 < len(dictionary) <= len(early):
+        return False
+    is_used = np.zeros(len(dictionary), bool)
+    is_used.put(early, True, "clip")
+    return np.count_nonzero(is_used) == len(is_used) and _trim([dictionary])[0] is dictionary
+
+
 def _distinct(codes: Array, count: int) -> Array:
     """The time follows the codes, however large the `count` of values is. May raise `ValueError` for a wrong code."""
     # A long column mostly shows all of its values early.
@@ -173,18 +201,24 @@ def _distinct(codes: Array, count: int) -> Array:
 
 def _uses_all_text(array: Any) -> bool:
     """A quick test that passes for what a builder has made."""
-    bitmap, data, *text = array.buffers()
+    _, data, *text = array.buffers()
     if not len(array) or data.size != 16 * len(array):
         return False
-    lengths, _, in_buffer, offsets = numbers(array, data, "4i4").T
-    if (valid := validity(array, bitmap)) is not None and lengths[~valid].any():
-        return False
-    if not (is_long := lengths > MAX_INLINE).all():
-        lengths, in_buffer, offsets = lengths[is_long], in_buffer[is_long], offsets[is_long]
-    if lengths.sum(dtype=np.int64) != sum(it.size for it in text):
-        return False
-    steps = np.diff(in_buffer)
-    return bool(((steps > 0) | ((steps == 0) & (np.diff(offsets) >= lengths[:-1]))).all())
+    # A view's second half has its offset in the upper 32 bits, and its buffer in the lower ones.
+    heads, places = numbers(array, data, "2i8").T
+    lengths = heads << 32
+    if lengths.min() <= MAX_INLINE << 32:
+        long = np.flatnonzero(lengths > MAX_INLINE << 32)
+        lengths, places = lengths[long], places[long]
+    if not len(places):
+        return not any(it.size for it in text)
+
+    # Each buffer must be one run of texts, from its start to its end.
+    ends = np.add(lengths, places, out=lengths)
+    lasts = np.flatnonzero(ends[:-1] != places[1:])
+    firsts = places[np.append(0, lasts + 1)].tolist()
+    sizes = [at + (it.size << 32) for at, it in enumerate(text)]
+    return bool(firsts == list(range(len(text))) and ends[np.append(lasts, -1)].tolist() == sizes)
 
 
 def _trim_views(array: Any, rows: Array | slice) -> Any:
