@@ -247,9 +247,8 @@ class Channel(Caller):
         native = self._native or self._reopen()
         if self._hooks is None:
             return self._new_stream(native, method, request, decode, options, None)
-        return self._hooks.opening(
-            native, method, options, functools.partial(self._new_stream, native, method, request, decode)
-        )
+        start = functools.partial(self._new_stream, native, method, request, decode)
+        return self._hooks.opening(native, method, options, start, self._settings.timeout)
 
     def _new_stream(
         self,

@@ -53,11 +53,17 @@ class Hooks:
             channel.set_credentials(token)
 
     def begin(
-        self, channel: _native.Channel, method: str, options: CallOptions, default_timeout: float | None = None
+        self,
+        channel: _native.Channel,
+        method: str,
+        options: CallOptions,
+        default_timeout: float | None,
+        is_stream: bool,
     ) -> tuple[CallOptions, Interception | None]:
         """Returns the options with which the call must start, and what must learn of its end.
 
-        The time for the token counts against the call's timeout. A stream has no `default_timeout`.
+        The time for the token counts against the call's timeout. `default_timeout` covers only the opening of a stream,
+        so it must not become that stream's own timeout unless it is used up.
         """
         start = time.monotonic()
         self.renew(channel)
@@ -66,7 +72,8 @@ class Hooks:
         interception = Interception(self.interceptors, method.removeprefix("/"), call) if self.interceptors else None
         timeout = call.timeout
         if waited > _NOTICEABLE and (limit := default_timeout if timeout is None else timeout) is not None:
-            timeout = max(limit - waited, 0.0)
+            is_kept = is_stream and timeout is None and waited < limit
+            timeout = None if is_kept else max(limit - waited, 0.0)
         return {**options, "metadata": call.metadata, "timeout": timeout}, interception
 
     def around(
@@ -78,7 +85,7 @@ class Hooks:
         default_timeout: float | None,
     ) -> Steps[T]:
         """Runs a call that gets one message."""
-        options, interception = self.begin(channel, method, options, default_timeout)
+        options, interception = self.begin(channel, method, options, default_timeout, False)
         if interception is None:
             return (yield from start(options))
 
@@ -99,9 +106,10 @@ class Hooks:
         method: str,
         options: CallOptions,
         start: Callable[[CallOptions, Interception | None], T],
+        default_timeout: float | None,
     ) -> T:
         """Makes a stream, which takes over the interception."""
-        options, interception = self.begin(channel, method, options)
+        options, interception = self.begin(channel, method, options, default_timeout, True)
         if interception is None:
             return start(options, None)
 
