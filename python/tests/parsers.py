@@ -1,16 +1,20 @@
 """What must hold for any bytes that a peer sends. `python parsers.py [OPTION...] FOLDER...` fuzzes that with atheris.
 
 An input is a message of a stream, because that passes through all parsers: JSON, a description, and the arrays.
-The check of Arrow's data gets the same bytes.
+The check of Arrow's data gets the same bytes, and so does the receiver of notes, as their text and as their row.
 """
 
 import contextlib
+import dataclasses
 import json
 import sys
+from decimal import Decimal
+from typing import Any
 
-from ucrpc import ResourceExhausted, _native
+from ucrpc import InvalidArgument, ResourceExhausted, _native
 from ucrpc._arrays import _layout
-from ucrpc._codec import _json, _unset
+from ucrpc._codec import _arrival, _json, _notes, _unset
+from ucrpc._codec._arguments import TypedSignature
 from ucrpc._core import _sans_io
 from ucrpc._payload import _chunked
 
@@ -39,11 +43,51 @@ def in_pieces(item: bytes) -> bytes | None:
     return contents
 
 
+@dataclasses.dataclass(frozen=True)
+class Step:
+    size: int
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "size", abs(self.size))
+
+
+@dataclasses.dataclass
+class Plan:
+    steps: tuple[Step, frozenset[Step]]
+    prices: dict[float, Decimal]
+    other: Any
+
+    def __post_init__(self) -> None:
+        self.other = list(self.other)
+        self.seen: list[int] = []
+
+
+def follow(value: list[Plan]) -> None: ...
+
+
+_SIGNATURE = TypedSignature(follow)
+PLANS = [Plan((Step(1), frozenset([Step(2), Step(3)])), {0.5: Decimal(4)}, [{"a": None}])] * 2
+_PLANS_IN_JSON = _SIGNATURE.encode_arguments({"value": PLANS}, False)[0].partition(_notes.ROW)[0]
+
+
+def are_notes_accepted(text: bytes) -> bool:
+    """Fails if these notes crash their receiver or change its value, which its hooks keep."""
+    row = bytes(b" \t\r"[it % 3] for it in text)
+    with contextlib.suppress(_layout.Malformed, InvalidArgument):
+        assert _SIGNATURE.arguments(_PLANS_IN_JSON + _notes.ROW + row, {}) == {"value": PLANS}
+    try:
+        assert _SIGNATURE.arguments(_PLANS_IN_JSON + _notes._row(text), {}) == {"value": PLANS}
+    except (_layout.Malformed, InvalidArgument):
+        return False
+    return True
+
+
 def is_accepted(item: bytes) -> bool:
     """Fails unless the item is refused as malformed, or its arrays are exactly those that it describes."""
     assert _json.names_at(item.partition(b"\n")[0], {"a", "b.0"}).keys() <= {"a", "b.0"}
     with contextlib.suppress(ValueError):
         assert item.startswith(_native.check_arrow(item, len(item)) or b"")
+    are_notes_accepted(item)
     streamed = in_pieces(item)
     try:
         message, arrays = _json.from_item(_native.Unread(item))
@@ -81,6 +125,10 @@ if __name__ == "__main__":
         _chunked.Incoming.begin,
         _chunked.Incoming.read_until,
         _json.names_at,
+        _notes.read,
+        _notes._notes_in,
+        _arrival._other_class,
+        *(it for it in vars(_arrival._Arrival).values() if callable(it)),
     ):
         atheris.instrument_func(function)
     atheris.Setup(sys.argv, is_accepted)

@@ -19,6 +19,8 @@ import msgspec
 import numpy as np
 import pydantic
 import pytest
+from parsers import are_notes_accepted
+from support import HERE
 
 import ucrpc
 from ucrpc._arrays._layout import Malformed
@@ -102,6 +104,7 @@ def leaves(draw: random.Random) -> list[Drawn]:
         Drawn(datetime.date, lambda: Day(2027, 1, 2), False),
         Drawn(np.ndarray, lambda: np.ones(2).view(Meters), False),
         Drawn(list[int], ledger, False),
+        Drawn(list[int], lambda: Ledger([1]), False),
     ]
 
 
@@ -120,8 +123,8 @@ def hook_of(effect: str) -> Callable[..., None]:
         runs["hook"] += 1
         if effect == "change":
             self.a = changed(self.a)
-        elif effect in ("derive", "fresh"):
-            self._state = [type(self).__name__, next(_numbers) if effect == "fresh" else 0]
+        elif effect in ("blank", "fresh"):
+            self._state = [next(_numbers)] if effect == "fresh" else []
 
     return hook
 
@@ -137,7 +140,7 @@ def draw_class(draw: random.Random, depth: int, is_in_model: bool) -> Drawn:
     name = f"Drawn{next(_numbers)}"
     parts = {it: draw_type(draw, depth - 1, is_in_model or family == "model") for it in "ab"}
     hints = {key: it.hint for key, it in parts.items()}
-    effect = draw.choice(["none", "none", "check", "change", "change", "derive", "fresh"])
+    effect = draw.choice(["none", "none", "check", "change", "change", "blank", "fresh"])
     sets_state = draw.random() < 0.1
     hook = {"dataclass": "__post_init__", "struct": "__post_init__", "attrs": "__attrs_post_init__"}.get(family)
     members = {} if effect == "none" else {hook or "model_post_init": hook_of(effect)}
@@ -164,7 +167,7 @@ def draw_class(draw: random.Random, depth: int, is_in_model: bool) -> Drawn:
     def make() -> Any:
         value = kind(**{key: it.make() for key, it in parts.items()})
         if sets_state:
-            value._state = ["set by the program"]
+            value._state = draw.choice([["set by the program"], None, (it for it in "a")])
         return value
 
     is_in_doubt = effect == "fresh" or sets_state or (effect == "change" and (is_in_model or family == "model"))
@@ -284,7 +287,8 @@ def test_a_default_argument_runs_no_hook_at_the_sender() -> None:
 def test_damaged_notes_are_refused_or_harmless() -> None:
     [(send, receive), *_] = transfers(list[Run])
     message, _ = send([Run([1]), Run([2])])
-    text, draw, refused = message[: message.rindex(b"}") + 1], random.Random(0), 0
+    message = message[: message.rindex(b"\r\r\r") + 1]
+    text, draw = message[: message.rindex(b"}") + 1], random.Random(0)
 
     def note(depth: int) -> _notes.Note:
         members = {draw.randrange(-1, 3): note(depth - 1) for _ in range(depth)}
@@ -292,12 +296,13 @@ def test_damaged_notes_are_refused_or_harmless() -> None:
         state = {"x": ""} if draw.random() < 0.1 else {}
         return _notes.Note(sort, "Run", draw.random() < 0.5, members, "", state, draw.choice(["", "", "0"]))
 
-    for _ in range(500):
-        try:
-            assert receive(_notes.append(text, {"value": note(3)}), {}) == [Run([1]), Run([2])]
-        except ucrpc.InvalidArgument:
-            refused += 1
-    assert 0 < refused < 500
+    assert 0 < sum(are_notes_accepted(msgspec.json.encode({"value": note(3)})) for _ in range(500)) < 500
+    valid, accepted = (HERE / "corpus" / "valid-notes").read_bytes(), 0
+    assert are_notes_accepted(valid)
+    for _ in range(2000):
+        at = draw.randrange(len(valid))
+        accepted += are_notes_accepted(valid[:at] + draw.choice([b"", b"0", b"1", b"-", b"9"]) + valid[at + 1 :])
+    assert 0 < accepted < 2000
 
     huge = _notes.append(text + b" " * (1 << 20), {"value": _notes.Note("list", "a" * (1 << 20))})
     for damaged in (message[:-9] + b"\r", message[:-2] + b"\t \t\r", huge.replace(b" " * (1 << 20), b"")):

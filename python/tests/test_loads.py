@@ -67,9 +67,24 @@ class Engine:
     def follow(self) -> Iterator[set[int]]:
         while True:
             yield steps_in(self.state)
-            self.begun.append("follow")
-            if self.steps.get(timeout=PATIENCE) < 0:
+            with ucrpc.context().allow_loads():
+                self.begun.append("follow")
+                step = self.steps.get(timeout=PATIENCE)
+            if step < 0:
                 return
+
+    def straddle(self) -> Iterator[set[int]]:
+        first = self._corner(0)
+        self.begun.append("straddle")
+        assert self.released.wait(PATIENCE)
+        yield {first, self._corner(-1)}
+
+    def total(self, prompts: Iterator[int]) -> set[int]:
+        steps: set[int] = set()
+        with contextlib.suppress(ucrpc.Unavailable):
+            for _ in prompts:
+                steps |= self.read()
+        return steps
 
     def score(self, prompts: Iterator[int]) -> Iterator[set[int]]:
         for _ in prompts:
@@ -111,8 +126,9 @@ class AsyncEngine(Engine):
 
     async def _changes(self) -> AsyncIterator[None]:
         while True:
-            self.begun.append("follow")
-            await asyncio.wait_for(self.changed.wait(), PATIENCE)
+            with ucrpc.context().allow_loads():
+                self.begun.append("follow")
+                await asyncio.wait_for(self.changed.wait(), PATIENCE)
             self.changed.clear()
             yield
 
@@ -120,6 +136,17 @@ class AsyncEngine(Engine):
         yield steps_in(self.state)
         async for _ in self._changes():
             yield steps_in(self.state)
+
+    async def straddle(self) -> AsyncIterator[set[int]]:  # type: ignore[override]
+        first, done = self._corner(0), asyncio.Event()
+        self.begun.append("straddle")
+        waiting = asyncio.get_running_loop().run_in_executor(None, self.released.wait, PATIENCE)
+        waiting.add_done_callback(lambda _: done.set())
+        await done.wait()
+        yield {first, self._corner(-1)}
+
+    async def total(self, prompts: AsyncIterator[int]) -> set[int]:  # type: ignore[override]
+        return {step async for _ in prompts for step in await self.read()}
 
     async def score(self, prompts: AsyncIterator[int]) -> AsyncIterator[set[int]]:  # type: ignore[override]
         async for _ in prompts:
@@ -133,7 +160,9 @@ class AsyncEngine(Engine):
 
 
 @contextlib.contextmanager
-def serving(kind: str, state: dict[str, Array] | None = None) -> Iterator[tuple[Engine, Any, ucrpc.Server]]:
+def serving(
+    kind: str, state: dict[str, Array] | None = None, **options: Any
+) -> Iterator[tuple[Engine, Any, ucrpc.Server]]:
     engine = (Engine if kind == "plain" else AsyncEngine)(state or model(0))
     into = dict.fromkeys(["load", "load_and_read"], lambda: {"state": engine.state})
     other = ucrpc.Service("test.Other")
@@ -143,7 +172,7 @@ def serving(kind: str, state: dict[str, Array] | None = None) -> Iterator[tuple[
         return message
 
     service = ucrpc.Service.of(engine, NAME, into=into)
-    with ucrpc.Server(listen_address("tcp"), service, other, workers=4, http=True) as server:
+    with ucrpc.Server(listen_address("tcp"), service, other, workers=4, http=True, **options) as server:
         with ucrpc.Channel(server.address, timeout=PATIENCE) as channel:
             engine.own = channel.proxy(Engine, NAME)
             yield engine, engine.own, server
@@ -260,14 +289,13 @@ def test_a_subscription_a_long_poll_and_a_silent_client_delay_no_load(kind: str)
 
 @KINDS
 @pytest.mark.usefixtures("patient")
-def test_a_stream_that_wakes_during_a_load_sends_no_half_model(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_subscription_that_wakes_during_a_load_waits_for_it(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     begin_handler = Destination.begin_handler
 
     def wake_first(destination: Destination, call: Any) -> None:
         engine.state["layers.0"].fill(-1)
         engine.steps.put(0)
-        # The stream's permit stays in the gate until that thread has made its item.
-        until(lambda: not call.permit._gate._readers)
+        until(lambda: kind == "async" or call.permit._gate._queue)
         engine.state["layers.0"].fill(1)
         begin_handler(destination, call)
 
@@ -277,11 +305,115 @@ def test_a_stream_that_wakes_during_a_load_sends_no_half_model(kind: str, monkey
         next(following)
         until(lambda: "follow" in engine.begun)
         remote.load(1, model(1))
-        if kind == "plain":
-            with pytest.raises(ucrpc.Unavailable, match="allow_loads"):
-                next(following)
-        else:
-            assert next(following) == {1}
+        assert next(following) == {1}
+
+
+@KINDS
+def test_a_load_waits_for_a_stream_that_waits_in_the_middle_of_an_item(
+    kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(_ownership, "PATIENCE", 0.3)
+    with serving(kind) as (engine, remote, _):
+        tokens = remote.straddle()
+        until(lambda: engine.begun)
+        loading = ucrpc.future(remote.load, 1, model(1))
+        until(lambda: loading.done() or any("Engine/straddle" in it and "allow_loads" in it for it in caplog.messages))
+        engine.released.set()
+        assert (next(tokens), loading.result()) == ({0}, None)
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_load_between_the_requests_for_one_answer_fails_that_call(kind: str) -> None:
+    prompts: queue.Queue[int | None] = queue.Queue()
+    with serving(kind) as (engine, remote, _), ThreadPoolExecutor(1) as pool:
+        assert remote.total([0, 0]) == {0}
+        total = pool.submit(remote.total, iter(prompts.get, None))
+        prompts.put(0)
+        until(lambda: len(engine.begun) == 3)
+        remote.load(1, model(1))
+        prompts.put(0)
+        prompts.put(None)
+        with pytest.raises(ucrpc.Unavailable, match=r"in the middle of the requests.*allow_loads"):
+            total.result()
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_an_interceptor_sees_the_version_of_its_handler(kind: str) -> None:
+    seen: list[tuple[int, int]] = []
+
+    @contextlib.contextmanager
+    def note(method: str, cx: ucrpc.Context) -> Iterator[None]:
+        before = engine.step
+        yield
+        if method.endswith("read"):
+            seen.append((before, engine.step))
+
+    with serving(kind, interceptors=[note]) as (engine, remote, server):
+        calls = [ucrpc.future(remote.hold, "")]
+        until(lambda: engine.begun)
+        later: list[Any] = [(remote.load, 1, model(1)), (remote.read,)]
+        for waiting, call in enumerate(later, 1):
+            calls.append(ucrpc.future(*call))
+            until_waiting(server, waiting)
+        engine.released.set()
+        assert [it.result() for it in calls] == [{0}, None, {1}] and seen == [(1, 1)]
+
+
+@KINDS
+def test_a_lock_in_an_interceptor_cannot_hold_up_a_load(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_ownership, "PATIENCE", 0.01)
+    lock, is_locked, is_contended = asyncio.Lock(), asyncio.Event(), asyncio.Event()
+
+    @contextlib.asynccontextmanager
+    async def locking(method: str, cx: ucrpc.Context) -> AsyncIterator[None]:
+        if "read" in method:
+            is_contended.set()
+        async with lock:
+            is_locked.set()
+            await is_contended.wait()
+            yield
+
+    with serving(kind, interceptors=[locking]) as (_, remote, _):
+        loading = ucrpc.future(remote.load, 1, model(1))
+        until(is_locked.is_set)
+        with pytest.raises(ucrpc.Unavailable, match="loads need no lock"):
+            remote.read()
+        assert (loading.result(), remote.read()) == (None, {1})
+
+
+def test_no_response_of_a_server_with_loads_refers_to_a_region() -> None:
+    weights = ucrpc.Region(2 << 20).empty(1 << 20, "uint8")
+    weights.fill(0)
+    service = ucrpc.Service("test.Weights")
+
+    @service.method(into=lambda: {"new": weights})
+    def load(new: Array) -> None: ...
+
+    @contextlib.contextmanager
+    def overwrite(method: str, cx: ucrpc.Context) -> Iterator[None]:
+        """Does what a load would do while the response is on its way."""
+        weights.fill(0)
+        yield
+        weights.fill(1)
+
+    @service.method
+    def whole() -> Array:
+        return weights
+
+    @service.method
+    def items() -> Iterator[Any]:
+        for _ in range(30):
+            weights.fill(0)
+            yield ucrpc.Attached(None, weights)
+            weights.fill(1)
+            time.sleep(0.001)
+
+    with ucrpc.Server(listen_address("tcp"), service, interceptors=[overwrite]) as server:
+        channel: Any = ucrpc.Channel(server.address, timeout=PATIENCE)
+        assert not channel.bind(whole)().any()
+        assert not any(np.asarray(data).any() for _, data in channel.bind(items)().with_attachments())
 
 
 @KINDS

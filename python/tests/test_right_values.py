@@ -5,8 +5,10 @@ import contextlib
 import dataclasses
 import datetime
 import decimal
+import fractions
 import functools
 import itertools
+import json
 import random
 import threading
 import uuid
@@ -24,7 +26,9 @@ from test_pydantic import Remote
 from test_typed import Level
 
 import ucrpc
+from ucrpc import _native
 from ucrpc._arrays._dtypes import Array
+from ucrpc._codec._arguments import TypedSignature, UnknownSignature
 from ucrpc._payload import _aliasing
 
 T = TypeVar("T")
@@ -56,12 +60,13 @@ class Event:
 @dataclasses.dataclass
 class Prompt:
     words: list[str]
+    lengths: Array = dataclasses.field(init=False)
 
     def __post_init__(self) -> None:
         self.words.sort()
         self.lengths = np.array([len(it) for it in self.words])
         self.uses = 0
-        self.dice = [random.Random(1)]
+        self.dice: list[random.Random] = []
         self._lock = threading.Lock()
 
     @functools.cached_property
@@ -95,6 +100,29 @@ class Password(str):
 
 class History(list[int]):
     pass
+
+
+class Options(collections.UserDict[str, int]):
+    pass
+
+
+class Tags(set[int]):
+    pass
+
+
+class Span(collections.namedtuple("Span", "length")):
+    pass
+
+
+class Encoded(pydantic.BaseModel):
+    names: Annotated[
+        list[str],
+        pydantic.PlainSerializer(",".join),
+        pydantic.BeforeValidator(lambda it: it.split(",") if isinstance(it, str) else it),
+    ]
+    data: pydantic.Base64Bytes = b""
+    text: pydantic.Base64Str = ""
+    ratio: fractions.Fraction = fractions.Fraction(1)
 
 
 class Journal(pydantic.BaseModel):
@@ -136,7 +164,8 @@ ROUNDED = "cannot hold"
         (Any, [with_attributes(Event(1, 1), source="a")], "attribute 'source' of Event"),
         (Request, Request(events=[with_attributes(Event(1, 1), source="a")]), "attribute 'source' of Event"),
         (Prompt, with_attributes(Prompt(["a"]), uses=1), "attribute 'uses' of Prompt"),
-        (Prompt, with_attributes(Prompt(["a"]), lengths=np.array([2])), "attribute 'lengths' of Prompt"),
+        (Prompt, with_attributes(Prompt(["a"]), uses=None), "attribute 'uses' of Prompt"),
+        (Prompt, with_attributes(Prompt(["a"]), _lock=(it for it in "a")), "attribute '_lock' of Prompt"),
         (Prompt, with_attributes(Prompt(["a"]), dice=[random.Random(2)]), "attribute 'dice' of Prompt"),
         (Slotted, with_attributes(Slotted(1), tag="a"), "attribute 'tag' of Slotted"),
         (Renamed, with_attributes(Renamed(), source="a"), "attribute 'source' of Renamed"),
@@ -159,12 +188,17 @@ ROUNDED = "cannot hold"
         (set[Any], {PRICE}, "Decimal would become a str"),
         (str, Password("eight ch"), "Password would become a str"),
         (dict[str, int], {Password("a"): 1}, "Password would become"),
-        (list[int], with_attributes(History(), owner="a"), "attribute 'owner' of History"),
-        (Journal, Journal.model_construct(days=with_attributes(History(), owner="a")), "attribute 'owner' of History"),
-        (Any, Prompt(["a"]), "attribute 'lengths' of Prompt"),
+        (list[int], History([1]), "History would become a list"),
+        (Any, [Options(a=1)], "Options would become a dict"),
+        (set[int], Tags([1]), "Tags would become a set"),
+        (Journal, Journal.model_construct(days=History()), "History would become a list"),
+        (Envelope, Envelope(content={"a": Options()}), "Options would become a dict"),
+        (Span, with_attributes(Span(1), owner="a"), "attribute 'owner' of Span"),
+        (Any, Prompt(["a"]), "attribute 'uses' of Prompt"),
         (Envelope, Envelope(content=Prompt(["a"])), "attribute '_lock' of Prompt"),
         (Envelope, with_note(Envelope()), "attribute 'notes' of Envelope"),
-        (Rounded, Rounded(value=0.25), "changes Rounded.value"),
+        (Rounded, Rounded(value=0.25), "changes Rounded.value, and hides"),
+        (Encoded, Encoded(names=["a,b"]), "changes Encoded.names"),
         (datetime.datetime, NOON.replace(fold=1), "hour that repeats"),
         (dict[datetime.datetime, int], {NOON.replace(fold=1): 1}, "hour that repeats"),
         (datetime.time, datetime.time(tzinfo=datetime.timezone(datetime.timedelta(seconds=61))), "lose its seconds"),
@@ -195,7 +229,9 @@ def test_a_value_that_would_change_fails_its_call(hint: Any, sent: Any, text: st
         (Slotted, Slotted(1)),
         (Box[decimal.Decimal], Box(PRICE)),
         (set[Path], {Path("a"), Path("b")}),
-        (list[int], History([1])),
+        (dict[str, int], collections.OrderedDict(a=1)),
+        (Span, Span(1)),
+        (Encoded, Encoded(names=["a", "b"], data=b"YQ==", text="w6k=", ratio=fractions.Fraction(1, 3))),
         (datetime.datetime, NOON.replace(tzinfo=datetime.UTC, fold=1)),
         (Rounded, Rounded(value=0.5)),
         (Envelope, Envelope()),
@@ -207,7 +243,16 @@ def test_a_value_that_stays_equal_arrives(hint: Any, sent: Any) -> None:
         assert remote.echo(sent) == sent
 
 
-def test_derived_attributes_are_derived_again() -> None:
+@pytest.mark.parametrize(
+    ("hint", "sent"),
+    [(float, -0.0), (Any, -0.0), (list[float], [-0.0] * 70), (Event, Event(1, -0.0)), (Scores, Scores(best=-0.0))],
+)
+def test_zero_keeps_its_sign(hint: Any, sent: Any) -> None:
+    with Remote(hint) as remote:
+        assert repr(remote.echo(sent)) == repr(sent)
+
+
+def test_blank_attributes_are_made_again() -> None:
     sent = Prompt(["b", "a"])
     assert sent.text == "a b"
     with Remote(Prompt) as remote:
@@ -373,12 +418,12 @@ class Job(pydantic.BaseModel):
     name: str
     _tenant: str | None = None
     _owner: str = pydantic.PrivateAttr()
-    _length: int = 0
+    _length: int = 3
     _seen: list[str] = pydantic.PrivateAttr(default_factory=list)
     _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
 
     def model_post_init(self, context: Any) -> None:
-        self._length = len(self.name)
+        self._length = len(self.name) if self.name.isdigit() else 3
 
 
 class Queue(pydantic.BaseModel):
@@ -392,7 +437,7 @@ def test_a_private_attribute_that_would_be_lost_fails_the_call(name: str, other:
         with Remote(hint) as remote:
             with pytest.raises(ucrpc.InvalidArgument, match=f"attribute '{name}' of Job"):
                 remote.echo(sent)
-            with pytest.raises(ucrpc.InvalidArgument, match="would not arrive as it is"):
+            with pytest.raises(ucrpc.InvalidArgument, match=f"attribute '{name}' of Job"):
                 remote.channel.bind("test.Models/echo")(value=sent)
             assert not remote.got
 
@@ -401,7 +446,7 @@ def test_a_private_attribute_that_would_be_lost_fails_the_call(name: str, other:
                 remote.give()
 
 
-def test_locks_and_derived_private_attributes_are_made_again() -> None:
+def test_locks_and_default_private_attributes_are_made_again() -> None:
     sent = Job(name="abc")
     with Remote(Job) as remote, sent._lock:
         got = remote.echo(sent)
@@ -409,13 +454,44 @@ def test_locks_and_derived_private_attributes_are_made_again() -> None:
         assert remote.channel.bind("test.Models/echo")(value=sent) == {"name": "abc"}
 
 
-def test_no_digest_leaves_of_a_secret_that_no_receiver_could_make() -> None:
-    class Login(pydantic.BaseModel):
-        _password: str = ""
+class Login(pydantic.BaseModel):
+    pin: Annotated[Any, pydantic.PlainSerializer(lambda it: it and "***")] = None
+    hint: str = pydantic.Field(default_factory=str, exclude=True)
+    _password: str = ""
 
-    with Remote(Login) as remote, pytest.raises(ucrpc.InvalidArgument, match="'_password' of Login") as caught:
-        remote.echo(with_attributes(Login(), _password="secret"))
+    def model_post_init(self, context: Any) -> None: ...
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        with_attributes(Login(), _password="1234"),
+        Login(hint="1234"),
+        *(Login(pin=it) for it in ("1234", 1234, [b"1234"], NOON, Level.LOW, np.ones(1, "int8"))),
+        with_attributes(Prompt(["a"]), uses=1234),
+        Box({"a": with_attributes(Prompt([]), uses=1234)}),
+    ],
+)
+def test_nothing_leaves_by_which_a_peer_could_guess_what_does_not_travel(sent: Any) -> None:
+    with Remote(type(sent)) as remote, pytest.raises(ucrpc.InvalidArgument, match=r"not travel|hides") as caught:
+        remote.echo(sent)
     assert caught.value.did_not_run
+
+
+def test_a_receiver_that_reads_no_notes_refuses_the_classes_that_need_them() -> None:
+    """Such a receiver knows the flags of a request, and reads the text after the packed values as JSON."""
+
+    def echo(value: Timer | None) -> Timer | None: ...
+
+    typed = TypedSignature(echo)
+    for signature in (typed, UnknownSignature()):
+        assert signature.encode_arguments({"value": Timer(1)}, True)[0].endswith(b"\r\t")
+        assert signature.encode_arguments({"value": None}, True)[0].endswith(b"}")
+
+    message, _ = typed.encode_result(Timer(1), True)
+    with pytest.raises(json.JSONDecodeError):
+        json.loads(message[_native.text_start(message) :])
+    assert json.loads(typed.encode_result(Timer(1), False)[0]) == {"ms": 1000}
 
 
 @pytest.mark.usefixtures("size")

@@ -16,7 +16,8 @@ class Region:
     """`size` bytes that are registered for RDMA once. The device then reads and writes its arrays directly.
 
     Without RDMA it is ordinary memory. `Context.send` does not copy its arrays, so do not change one while a response
-    may be sending it. A call that fails while a device transfers such an array raises when the transfer has stopped.
+    may be sending it. A server with loads does copy them. A call that fails while a device transfers such an array
+    raises when the transfer has stopped.
     """
 
     def __init__(self, size: int):

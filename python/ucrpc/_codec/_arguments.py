@@ -21,8 +21,9 @@ from .._core._logging import log
 from . import _arrival, _json, _notes, _stream_hints, _unset
 from ._decorators import is_generator, signature_of
 from ._stream_items import Encoded
+from ._type_tree import Search, tree_of
 from ._unset import NOTHING, Unset
-from ._validation import ENDS_OF_ROWS, Validation, encode_by_name, flags_in
+from ._validation import ENDS_OF_ROWS, Validation, encode_by_name, flags_for, flags_in
 from ._values import Converter, key_text, scalar_type, simplifier
 
 # The annotations that are checked, and the types that each accepts.
@@ -43,6 +44,11 @@ ARGUMENTS = "$arguments"
 
 # A peer can refer to one array many times. Where each reference may be copied, the repeats have so many bytes at most.
 _MAX_REPEATED = 64 << 20
+
+# The bytes of a dictionary, those of an instance with its own dictionary and set, and those for each of its fields.
+_DICTIONARY = 192
+_INSTANCE = 512
+_FIELD = 64
 
 
 class Signature:
@@ -75,6 +81,11 @@ class Signature:
             # The annotations name something that exists only for the type checker.
             hints = {}
         self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
+
+    @functools.cached_property
+    def object_size(self) -> int:
+        """The most bytes that one object in the JSON of a request takes when it is decoded, without its members."""
+        return _DICTIONARY
 
     def encode_arguments(self, arguments: dict[str, Any], packs: bool) -> tuple[bytes, dict[str, Array]]:
         """The message and its arrays. `packs` lets a typed call and its result have packed values."""
@@ -222,10 +233,16 @@ class TypedSignature(Signature):
             if self._watches_arguments:
                 self._validate_arguments(arguments, has_other_keys, classes)
             if classes and _notes.are_needed(classes, self._labels):
-                message = _notes.add(message, arguments)
+                message = _notes.add(message, arguments) + flags_for(len(arguments), classes)
         except Malformed as change:
             raise _refusal(change) from None
         return message, arrays
+
+    @functools.cached_property
+    def object_size(self) -> int:
+        trees = (tree_of(it.converter.hint) for it in (*self._slots.values(), *self._requests))
+        classes = (node for it in trees for node in Search(it, lambda node: node.fields).nodes)
+        return _DICTIONARY + max((_INSTANCE + _FIELD * len(it.fields) for it in classes), default=0)
 
     @functools.cached_property
     def _labels(self) -> frozenset[str]:
@@ -257,10 +274,10 @@ class TypedSignature(Signature):
         except Malformed as change:
             raise InvalidArgument(str(change)) from None
 
-    def decode_request(self, item: _native.Unread) -> Any:
-        """Decodes an item of the client's stream. Raises `InvalidArgument`."""
+    def decode_request(self, check: Callable[[bytes], object], item: _native.Unread) -> Any:
+        """Decodes an item of the client's stream, once `check` has seen its message. Raises `InvalidArgument`."""
         try:
-            return self._requests[0].decode_item(item, self.max_repeated)
+            return self._requests[0].decode_item(item, self.max_repeated, check)
         except Malformed as error:
             raise InvalidArgument(f"in the stream {self.upload!r}, {error}") from None
 
@@ -277,7 +294,8 @@ class TypedSignature(Signature):
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
         flags = notes = None
         if message.endswith(ENDS_OF_ROWS):
-            flags, notes = flags_in(message), _notes.read(message)
+            notes = _notes.read(message)
+            flags = flags_in(message, bool(notes))
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
             if flags:
@@ -334,6 +352,8 @@ class _Slot:
             self.validation.sending(value, has_other_keys, classes)
         if classes and _notes.are_needed(classes, self.validation.labels):
             message = _notes.add(message, {"": value})
+            if packs and _notes.are_binding(classes):
+                message = _json.mark_binding(message)
         return message, arrays
 
     def decode(self, message: bytes, arrays: dict[str, Array], max_repeated: float) -> Any:
@@ -361,10 +381,12 @@ class _Slot:
         message, arrays = self.encode(item, packs)
         return _json.to_item(message, arrays) if arrays else message
 
-    def decode_item(self, item: _native.Unread, max_repeated: float) -> Any:
+    def decode_item(self, item: _native.Unread, max_repeated: float, check: Callable[[bytes], object] = len) -> Any:
         if not item and item.has_attachment:
             return None if self._arrow is None else _arrow.read(self._arrow, item.take_attachment())
-        return self.decode(*_json.from_item(item), max_repeated)
+        message, arrays = _json.from_item(item)
+        check(message)
+        return self.decode(message, arrays, max_repeated)
 
 
 def _check_for(hint: Any) -> Callable[[Any], bool]:

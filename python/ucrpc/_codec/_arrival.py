@@ -15,13 +15,14 @@ import numpy as np
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _values
-from ._digests import Digests
+from ._digests import digest_of
 from ._members import (
     ABSENT,
     NATIVE,
     Pair,
     are_equal_scalars,
     attributes_of,
+    blank_of,
     fields_of,
     has_form,
     label_of,
@@ -127,7 +128,6 @@ class _Arrival:
         self._unset = unset
         self._unset_in_snapshot: Unset = {}
         self._backups: dict[int, _Backup] = {}
-        self._digests = Digests()
         self._restores = 0
 
     def snapshot(self, plain: Any, note: Note) -> Any:
@@ -181,8 +181,6 @@ class _Arrival:
         except (ValueError, TypeError):
             _refuse_hook(place)
 
-        # An object whose digest is known may refer to the record that gets this part.
-        self._digests = Digests()
         self._restores += 1
         got = self.settle(got, sent, note, place)
         self._restores -= 1
@@ -198,10 +196,12 @@ class _Arrival:
             _refuse(self._difference(got, sent, note, place))
             return got
 
-        _refuse(_other_class(got, sent, note, place))
+        if found := _other_class(got, sent, note, place):
+            raise Changed(found)
         if note.is_watched and sort == "record":
             for at, (name, member, form) in enumerate(pairs_of(got, sent) or ()):
-                if name is not None and (at in note.members or not are_equal_scalars(member, form)):
+                is_kept = type(form) in NATIVE and member is form
+                if name is not None and (at in note.members or not (is_kept or are_equal_scalars(member, form))):
                     inner, field = note.members.get(at, _NO_NOTE), _place_of(got, name, place)
                     if member is ABSENT or self._difference(member, form, inner, field):
                         _assign(got, name, self._restored(form, inner, field.hint, field))
@@ -209,7 +209,8 @@ class _Arrival:
             return self._settle_set(got, sent, note, place)
         elif note.members:
             got = self._settle_members(got, sent, note, place)
-        _refuse(self._other_state(got, note, place))
+        if note.state or note.digest:
+            _refuse(self._other_state(got, note, place))
         return got
 
     def _settle_members(self, got: Any, sent: Any, note: Note, place: _Place) -> Any:
@@ -232,7 +233,7 @@ class _Arrival:
         kinds = set(map(type, got))
         if lost := {it.label for it in note.members.values() if it.sort == "scalar"} - set(map(label_of, kinds)):
             raise Changed(_values.needs_annotation(min(lost), "str"))
-        if not any(map(_has_code, note.members.values())) or note.digest == self._digests.of(got):
+        if not any(map(_has_code, note.members.values())) or note.digest == digest_of(got):
             return got
 
         if len(kinds) == 1 and type(sent) is list and is_watched(kind := kinds.pop()):
@@ -266,17 +267,18 @@ class _Arrival:
         return self._other_state(got, note, place)
 
     def _other_state(self, got: Any, note: Note, place: _Place) -> str | None:
-        """Compares what only the digests show."""
-        digests = self._digests
+        """Compares what the JSON does not show."""
+        if not (note.state or note.digest):
+            return None
         sort = sort_of(type(got))
         if note.state:
             state = fields_of(got) | attributes_of(got) if sort in ("record", "model") else {}
-            for name, digest in note.state.items():
-                if name not in state or digests.of(state[name]) != digest:
+            for name, blank in note.state.items():
+                if name not in state or blank_of(type(got), name, state[name]) != blank:
                     return lost_attribute(note.label, name)
         # A set may arrive as the list that is annotated, and a model under `Any` as what its serializer has made.
         is_converted = note.sort in ("set", "model") and sort != note.sort
-        return _changed(place) if note.digest and not is_converted and digests.of(got) != note.digest else None
+        return _changed(place) if note.digest and not is_converted and digest_of(got) != note.digest else None
 
 
 def _has_code(note: Note) -> bool:

@@ -1,89 +1,117 @@
-"""Hashes state that does not travel, so that the receiver can tell whether it has made the same."""
+"""Hashes a value whose form in JSON does not show whether it has arrived equal: a set, or the input of a serializer.
 
+The receiver can test guesses against a digest. So none leaves unless the JSON has all that went into it.
+"""
+
+import base64
+import contextlib
 import enum
 import hashlib
-import inspect
-import sys
-import types
+import json
 from collections.abc import Iterator
 from typing import Any
 
 import numpy as np
 
 from .._arrays import _device, _ndarrays
-from ._members import NATIVE, array_of, attributes_of, fields_of, sort_of
+from .._arrays._layout import Malformed
+from . import _values
+from ._members import NATIVE, array_of, fields_of, label_of, sort_of, state_of
 
 _LENGTH = 8
-_PICKLING = ("__reduce_ex__", "__reduce__", "__getstate__", "__getnewargs_ex__", "__getnewargs__")
 
 
-class Digests:
-    """Serves one message, and reads each object once. Equal state has one digest in every process.
-
-    What cannot be read counts only by its class: a lock, an open file, or a tensor on a device with its shape.
-    """
-
-    def __init__(self) -> None:
-        # Each entry keeps its object, so that no other gets that address.
-        self._known: dict[int, tuple[Any, bytes]] = {}
-
-    def of(self, value: Any) -> str:
-        return self._of(value).hex()
-
-    def _of(self, value: Any) -> bytes:
-        if isinstance(value, np.bool_ | np.integer | np.float16 | np.float32 | np.float64 | np.str_):
-            value = value.item()
-        elif isinstance(value, enum.Enum) and isinstance(value, str | int | float):
-            value = value.value
-        if type(value) in NATIVE:
-            is_whole = type(value) is float and value.is_integer()
-            return _hash(ascii(int(value) if is_whole else value).encode())
-        if id(value) not in self._known:
-            self._known[id(value)] = value, b"a cycle"
-            self._known[id(value)] = value, _hash(*self._parts(value))
-        return self._known[id(value)][1]
-
-    def _parts(self, value: Any) -> list[Any]:
-        kind: Any = type(value)
-        sort = sort_of(kind)
-        if sort == "list":
-            return [b"list", *map(self._of, value)]
-        if sort == "set":
-            return [b"set", *sorted(map(self._of, value))]
-        if sort == "dict":
-            return [b"dict", *sorted(self._of(key) + self._of(it) for key, it in value.items())]
-        if sort in ("record", "model"):
-            return [self._of(fields_of(value)), self._of(attributes_of(value))]
-        if isinstance(value, type | types.FunctionType | types.ModuleType):
-            return [self._of(getattr(value, "__qualname__", value.__name__))]
-        if sort == "array":
-            try:
-                return self._array(value)
-            except (TypeError, BufferError):
-                return [self._of(kind.__name__), self._of(value.tolist() if isinstance(value, np.ndarray) else None)]
-        return [self._of(kind.__name__), self._of(_state_of(value))]
-
-    def _array(self, value: Any) -> list[Any]:
-        array = array_of(value.detach() if getattr(value, "requires_grad", False) else value)
-        form = self._of([array.dtype.name, array.shape])
-        return [form] if isinstance(array, _device.OnDevice) else [form, _ndarrays.packed(array).ravel().view("u1")]
+def digest_of(value: Any) -> str:
+    """Equal values have one digest in every process. Raises `Malformed` for state that cannot be compared."""
+    return _digest(value).hex()
 
 
-def _hash(*parts: Any) -> bytes:
+def _digest(value: Any) -> bytes:
+    kind: Any = type(value := _simplest(value))
+    sort = sort_of(kind)
+    parts: list[Any]
+    if kind in NATIVE:
+        parts = [ascii(int(value) if kind is float and value.is_integer() else value).encode()]
+    elif sort in ("list", "set"):
+        parts = [sort.encode(), *(list if sort == "list" else sorted)(map(_digest, value))]
+    elif sort == "dict":
+        parts = [b"dict", *sorted(_digest(key) + _digest(it) for key, it in value.items())]
+    elif sort in ("record", "model"):
+        parts = [_digest(fields_of(value)), _digest(state_of(value))]
+    elif sort == "array":
+        array = _on_host(value)
+        parts = [_digest([array.dtype.name, array.shape]), _ndarrays.packed(array).ravel().view("u1")]
+    else:
+        parts = [_digest([label_of(kind), *_contents(value)])]
+
     whole = hashlib.sha256()
     for part in parts:
         whole.update(part)
     return whole.digest()[:_LENGTH]
 
 
-def _state_of(value: Any) -> Any:
-    """What pickle would save. If the program's own code decides that, this takes the object's attributes instead."""
-    hooks = (getattr(type(value), name, None) for name in _PICKLING)
-    if any(inspect.isfunction(it) and it.__module__.partition(".")[0] not in sys.stdlib_module_names for it in hooks):
-        return object.__getstate__(value)
-    try:
-        reduced = value.__reduce_ex__(4)
-    except Exception:
-        # A resource of this process refuses to be pickled, each with an exception of its choice.
-        return None
-    return reduced if isinstance(reduced, str) else [list(it) if isinstance(it, Iterator) else it for it in reduced[1:]]
+def _simplest(value: Any) -> Any:
+    if isinstance(value, np.bool_ | np.integer | np.float16 | np.float32 | np.float64 | np.str_):
+        return value.item()
+    return value.value if isinstance(value, enum.Enum) and isinstance(value, str | int | float) else value
+
+
+def _on_host(value: Any) -> Any:
+    array = array_of(value)
+    if isinstance(array, _device.OnDevice):
+        raise Malformed("a tensor on a device cannot be compared in a set or behind a serializer: make it a field")
+    return array
+
+
+def _contents(value: Any) -> tuple[str | None, dict[str, Any]]:
+    """The text and the attributes of any other object. It needs no text if it consists of its attributes."""
+    if isinstance(value, enum.Enum):
+        return value.name, {}
+    kind: Any = type(value)
+    if kind.__new__ is not object.__new__:
+        return str(value), {} if callable(value) else getattr(value, "__dict__", {})
+    state: Any = object.__getstate__(value)
+    return None, (state[0] or {}) | state[1] if type(state) is tuple else state or {}
+
+
+def is_shown(value: Any, plain: Any) -> bool:
+    """Returns true if each scalar inside `value` can be read in `plain`, which a serializer has made of it."""
+    texts = {_text(it) for it in _scalars_in(plain)}
+    whole = "\0".join(texts)
+    return all(any(it in texts or it in whole for it in _spellings(scalar)) for scalar in _scalars_in(value))
+
+
+def _scalars_in(value: Any) -> Iterator[Any]:
+    kind: Any = type(value := _simplest(value))
+    sort = sort_of(kind)
+    members: Any = ()
+    if kind in NATIVE:
+        yield value
+    elif sort in ("list", "set", "dict"):
+        members = value.items() if sort == "dict" else value
+    elif sort in ("record", "model"):
+        members = fields_of(value).values()
+    elif sort == "array":
+        members = _on_host(value).ravel().tolist()
+    else:
+        text, attributes = _contents(value)
+        yield from () if text is None else [value]
+        members = attributes.values()
+    for member in members:
+        yield from _scalars_in(member)
+
+
+def _text(scalar: Any) -> str:
+    return scalar.decode("latin-1") if type(scalar) is bytes else str(scalar)
+
+
+def _spellings(scalar: Any) -> Iterator[str]:
+    yield "" if scalar is None else _text(scalar)
+    if type(scalar) in (str, bytes):
+        data = scalar if type(scalar) is bytes else scalar.encode(errors="replace")
+        yield from (base64.b64encode(data).decode(), base64.urlsafe_b64encode(data).decode(), data.hex())
+    if isinstance(scalar, enum.Enum):
+        yield scalar.name
+    with contextlib.suppress(TypeError, ValueError):
+        text = _values.encode(scalar)[0].decode()
+        yield from (text.strip('"'), str(json.loads(text)))

@@ -20,6 +20,8 @@ _BYTES = "$bytes"
 _DOLLAR = ord("$")
 # The first byte of a message with packed values.
 _PACKED = b"\xff"
+# It may follow the packed values, and is no JSON.
+_BINDING = b"!"
 
 READS_PACKED = (_PACKED, b"\r\t")
 """A request begins with one of these if its result may have packed values."""
@@ -66,6 +68,12 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
     return _native.encode(value, simplifier, key_text)[:2]
 
 
+def mark_binding(message: bytes) -> bytes:
+    """Makes a message unreadable for a receiver of packed values that would ignore its notes."""
+    start = _native.text_start(message)
+    return b"".join([message[:start] or _PACKED + bytes(8), _BINDING, message[start:]])
+
+
 def parse(message: bytes) -> Any:
     """The value, with references in place of its arrays. Raises `Malformed`."""
     return decode(message, None)
@@ -74,7 +82,7 @@ def parse(message: bytes) -> Any:
 def decode(message: bytes, arrays: dict[str, Array] | None, max_repeated: float = math.inf) -> Any:
     """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
     is_packed = message[:1] == _PACKED
-    text = message[_native.text_start(message) :] if is_packed else message
+    text = message[_native.text_start(message) :].removeprefix(_BINDING) if is_packed else message
     try:
         try:
             parsed = _decode(text)

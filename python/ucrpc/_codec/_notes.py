@@ -1,9 +1,8 @@
-"""What the sender says about a value beyond its JSON: its classes, and digests of the state that does not travel.
+"""What the sender says about a value beyond its JSON: its classes, and which of its attributes are blank.
 
 The notes follow the JSON as white space, which `docs/internals/wire-format.md` defines. Most messages have none.
 """
 
-import dataclasses
 import enum
 import functools
 import zlib
@@ -15,21 +14,20 @@ import msgspec
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _json, _values
-from ._digests import Digests
+from ._digests import digest_of, is_shown
 from ._members import (
     ABSENT,
     NATIVE,
     Sort,
     are_equal_scalars,
-    attributes_of,
     fields_of,
     has_form,
     label_of,
     pairs_of,
     sort_of,
+    state_of,
 )
 from ._pydantic_models import restorer_of
-from ._records import lost_attribute
 from ._type_tree import has_hook
 
 ROW = b"\r"
@@ -60,9 +58,9 @@ class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """By their positions in the JSON."""
     module: str = ""
     state: dict[str, str] = {}
-    """The digests of the attributes that the JSON lacks."""
+    """What `blank_of` says of each attribute that the JSON lacks."""
     digest: str = ""
-    """That of a set, or of a value from which a serializer has made another."""
+    """The digest of a set, or of a value from which a serializer has made another."""
     keys: list[str] = []
     """The labels of a dictionary's keys that need their annotation."""
 
@@ -77,8 +75,9 @@ def is_watched(kind: Any) -> bool:
 
 
 @functools.lru_cache(maxsize=1024)
-def _runs_code(kind: Any) -> bool:
-    return restorer_of(kind).runs_code if sort_of(kind) == "model" else is_watched(kind)
+def are_binding(classes: tuple[Any, ...]) -> bool:
+    """Returns true if a receiver that ignores the notes may make another value without noticing it."""
+    return any(map(is_watched, classes))
 
 
 @functools.lru_cache(maxsize=1024)
@@ -89,9 +88,8 @@ def are_needed(classes: tuple[Any, ...], annotated: Set[str]) -> bool:
 
 def add(message: bytes, values: dict[str, Any]) -> bytes:
     """Appends the notes on `values`, which are the arguments of a call, or its one other value with an empty name."""
-    describer = _Describer()
     try:
-        return append(message, {name: note for name, it in values.items() if (note := describer.of_value(it, False))})
+        return append(message, {name: note for name, it in values.items() if (note := _of_value(it))})
     except RecursionError:
         raise Malformed(TOO_DEEP) from None
 
@@ -145,83 +143,68 @@ def _notes_in(bits: bytes, limit: int = _SHORT) -> dict[str, Note] | None:
 _short_notes = functools.lru_cache(maxsize=256)(_notes_in)
 
 
-@dataclasses.dataclass
-class _Describer:
-    """In its methods, `is_exposed` says that the code of a class around the value will see it at the receiver."""
+def _of_value(value: Any) -> Note | None:
+    """Describes a value that travels as it is."""
+    kind: Any = type(value)
+    sort = sort_of(kind)
+    if sort in ("json", "array", "scalar"):
+        return _note(value, sort, {})
 
-    digests: Digests = dataclasses.field(default_factory=Digests)
+    if sort != "model":
+        form = value if kind is list or kind is dict else _values.simplifier(kind)(value)
+    elif restorer_of(kind).dumps_its_fields:
+        form = {name: it for name, it in vars(value).items() if name in kind.__pydantic_fields__}
+    else:
+        message, arrays = _values.encode(value)
+        plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
+        return _of_dumped(value, plain, kind.__name__)
 
-    def of_value(self, value: Any, is_exposed: bool) -> Note | None:
-        """Describes a value that travels as it is."""
-        kind: Any = type(value)
-        sort = sort_of(kind)
-        if sort == "model" and not restorer_of(kind).dumps_its_fields:
-            message, arrays = _values.encode(value)
-            plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
-            return self._of_dumped(value, plain, is_exposed)
-        if sort in ("json", "array", "scalar"):
-            return self._note(value, {}, is_exposed)
+    items = form.values() if type(form) is dict else form
+    members = {}
+    if not NATIVE.issuperset(map(type, items)):
+        members = {at: note for at, it in enumerate(items) if type(it) not in NATIVE and (note := _of_value(it))}
+    return _note(value, sort, members) if members or kind is not list else None
 
-        if sort == "model":
-            form: Any = {name: it for name, it in vars(value).items() if name in kind.__pydantic_fields__}
-        else:
-            form = value if kind in (list, dict) else _values.simplifier(kind)(value)
-        is_exposed = is_exposed or _runs_code(kind)
-        items = form.values() if type(form) is dict else form
-        members = {}
-        if not NATIVE.issuperset(map(type, items)):
-            others = ((at, it) for at, it in enumerate(items) if type(it) not in NATIVE)
-            members = {at: note for at, it in others if (note := self.of_value(it, is_exposed))}
-        return self._note(value, members, is_exposed)
 
-    def _of_dumped(self, value: Any, plain: Any, is_exposed: bool) -> Note | None:
-        """Describes a model or a part of one, from which a serializer may have made something else."""
-        kind: Any = type(value)
-        sort = sort_of(kind)
-        is_exposed = is_exposed or _runs_code(kind)
-        if sort == "set" or (pairs := pairs_of(value, plain)) is None:
-            note = self._note(value, {}, is_exposed)
-            if sort in ("json", "array", "scalar") and has_form(value, plain):
-                return note
-            note = note or Note(sort)
-            note.digest = self.digests.of(value)
+def _of_dumped(value: Any, plain: Any, place: str) -> Note | None:
+    """Describes a model or a part of one, from which a serializer may have made something else."""
+    sort = sort_of(type(value))
+    if sort == "set" or (pairs := pairs_of(value, plain)) is None:
+        note = _note(value, sort, {})
+        if sort in ("json", "array", "scalar") and has_form(value, plain):
             return note
-
-        others = ((at, it, form) for at, (_, it, form) in enumerate(pairs) if not are_equal_scalars(it, form))
-        members = {
-            at: note for at, it, form in others if it is not ABSENT and (note := self._of_dumped(it, form, is_exposed))
-        }
-        note = self._note(value, members, is_exposed)
-        if note and sort in ("record", "model") and len(fields := fields_of(value)) != len(pairs):
-            dumped = {name for name, _, _ in pairs}
-            note.state = note.state | {name: self.digests.of(it) for name, it in fields.items() if name not in dumped}
+        if not is_shown(value, plain):
+            raise Malformed(f'a serializer changes {place}, and hides a part of it: give it when_used="json"')
+        note = note or Note(sort)
+        note.digest = digest_of(value)
         return note
 
-    def _note(self, value: Any, members: dict[int, Note], is_exposed: bool) -> Note | None:
-        kind: Any = type(value)
-        sort = sort_of(kind)
-        keys = labels_of_keys(value) if sort == "dict" else []
-        is_own_form = sort == "json" and (isinstance(value, str | int | float) or not isinstance(value, enum.Enum))
-        if is_own_form or sort == "array" or (kind in (list, dict) and not (members or keys)):
-            return None
+    members = {}
+    has_fields = sort in ("record", "model")
+    for at, (name, it, form) in enumerate(pairs):
+        if it is ABSENT or are_equal_scalars(it, form):
+            continue
+        if note := _of_dumped(it, form, f"{type(value).__name__}.{name}" if has_fields else place):
+            members[at] = note
+    note = _note(value, sort, members)
+    if note and has_fields:
+        dumped = {name for name, _, _ in pairs}
+        note.state = state_of(value, {name: it for name, it in fields_of(value).items() if name not in dumped})
+    return note
 
-        note = Note(sort, label_of(kind), is_watched(kind), members, keys=keys)
-        if sort == "set":
-            note.digest = self.digests.of(value)
-        elif sort in ("record", "model"):
-            note.module = kind.__module__
-            if attributes := attributes_of(value):
-                note.state = {name: self.digests.of(it) for name, it in attributes.items()}
-                if sort == "model" and not is_exposed:
-                    self._check_defaults(kind, note.state)
-        return note
 
-    def _check_defaults(self, model: Any, state: dict[str, str]) -> None:
-        """Without code to set it, a private attribute gets its default. So no digest of a secret needs to leave."""
-        for name, digest in state.items():
-            private = model.__private_attributes__.get(name)
-            if private is None or not (private.default_factory or self.digests.of(private.default) == digest):
-                raise Malformed(lost_attribute(model.__name__, name))
+def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
+    kind: Any = type(value)
+    if sort in ("record", "model"):
+        # The encoder has refused the attributes of a record without a hook.
+        state = state_of(value) if (watched := is_watched(kind)) or sort == "model" else {}
+        return Note(sort, label_of(kind), watched, members, kind.__module__, state)
+
+    keys = labels_of_keys(value) if sort == "dict" else []
+    is_own_form = sort == "json" and (isinstance(value, str | int | float) or not isinstance(value, enum.Enum))
+    if is_own_form or sort == "array" or (kind in (list, dict) and not (members or keys)):
+        return None
+    return Note(sort, label_of(kind), members=members, digest=digest_of(value) if sort == "set" else "", keys=keys)
 
 
 def labels_of_keys(keys: Iterable[Any]) -> list[str]:

@@ -33,7 +33,7 @@ from ._values import Converter, are_equal
 _OTHER_KEY = re.compile(rb'"(?:(?:[-0-9]|[0-9a-f]{8}-)[^"]*+|true|false|null|Infinity)":')
 # pydantic's other metadata parses the input of a constructor, or looks at the machine, as `FilePath` does.
 _CONSTRAINTS = ("AfterValidator", "AllowInfNan", "FieldInfo", "StringConstraints", "UuidVersion")
-# Two rows of flags may follow the JSON of a call by name and its notes. Each has one of these bytes for each argument.
+# Two rows of flags may follow the JSON of a request and its notes. Each has one of these bytes for each argument.
 _CHANGES = b"\t"
 _STAYS = b" "
 ENDS_OF_ROWS = (_CHANGES, _STAYS, ROW)
@@ -177,7 +177,7 @@ def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
             return encoded[:2]
     except TypeError:
         encoded = None
-    if encoded is None or any(map(_values.may_have_attributes, encoded[3])):
+    if encoded is None or any(map(_values.may_lose_its_class, encoded[3])):
         # A name does not say whether its service is typed, and only a typed one can expect these values.
         encoded = _native.encode(arguments, _values.simplifier, _values.key_text)
     message, arrays, has_other_keys, classes = encoded
@@ -189,22 +189,28 @@ def encode_by_name(arguments: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
     if classes and _notes.are_needed(classes, frozenset()):
         message = _notes.add(message, arguments)
 
+    keys = b""
     if has_other_keys:
-        keys = [
-            _lost_keys(it for it in _everything_in([value]) if isinstance(it, Mapping)) for value in arguments.values()
-        ]
-        if any(keys):
-            message += ROW + b"".join(_CHANGES if it else _STAYS for it in keys) + ROW + _STAYS * len(keys)
-    return message, arrays
+        dictionaries = (
+            (it for it in _everything_in([value]) if isinstance(it, Mapping)) for value in arguments.values()
+        )
+        keys = b"".join(_CHANGES if _lost_keys(it) else _STAYS for it in dictionaries)
+    return message + flags_for(len(arguments), classes, keys if _CHANGES in keys else b""), arrays
 
 
-def flags_in(message: bytes) -> dict[str, tuple[bool, bool]]:
+def flags_for(count: int, classes: tuple[Any, ...], keys: bytes = b"") -> bytes:
+    """The rows for `count` arguments. A server that reads no notes refuses the classes that need them."""
+    is_binding = _notes.are_binding(classes)
+    return ROW + keys + ROW + (_CHANGES if is_binding else _STAYS) * count if keys or is_binding else b""
+
+
+def flags_in(message: bytes, has_notes: bool) -> dict[str, tuple[bool, bool]]:
     """For each argument, whether its sender has found keys that are no strings, and a value that would change."""
     keys, changes = [b"", b"", *_notes.rows_of(message)][-2:]
-    if not changes:
+    if not changes or (has_notes and not keys):
         return {}
     return {
-        name: (keys[at : at + 1] == _CHANGES, changes[at : at + 1] == _CHANGES)
+        name: (keys[at : at + 1] == _CHANGES, changes[at : at + 1] == _CHANGES and not has_notes)
         for at, name in enumerate(_json.parse(message))
     }
 

@@ -17,7 +17,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from typing import Any
+from typing import Any, NoReturn
 
 import msgspec
 import msgspec.inspect as kinds
@@ -30,13 +30,12 @@ from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from . import _json, _unset
 from ._pydantic_models import restorer_of
-from ._records import lost_attribute, reader_of
+from ._records import caches_of, lost_attribute, reader_of
 from ._type_tree import has_hook, is_model, is_record
 from ._unset import NOTHING, Unset
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
 _BYTES = (bytes, bytearray, memoryview)
-_CONTAINERS = (list, tuple, dict, set, frozenset)
 _UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 # Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
@@ -108,14 +107,25 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
     if not (issubclass(kind, Mapping) or is_collection(kind)):
         return _to_builtins
 
-    copy = dict if issubclass(kind, Mapping) else list
-    return functools.partial(_only_items, copy) if may_have_attributes(kind) else copy
+    if kind.__dictoffset__ and _is_named(kind):
+        return _items_of_tuple
+    return _refuse_container if _is_own_container(kind) else dict if issubclass(kind, Mapping) else list
 
 
 @functools.lru_cache(maxsize=1024)
-def may_have_attributes(kind: Any) -> bool:
-    """Returns true for a subclass of a built-in container. torch's state loads without the one of its `OrderedDict`."""
-    return bool(kind.__dictoffset__) and issubclass(kind, _CONTAINERS) and kind is not collections.OrderedDict
+def may_lose_its_class(kind: Any) -> bool:
+    """Returns true for a container that is refused unless it is only its items."""
+    return simplifier(kind) in (_refuse_container, _items_of_tuple)
+
+
+def _is_own_container(kind: Any) -> bool:
+    """Returns false for the containers of the standard library, named tuples and torch's `Size`."""
+    is_size = kind is getattr(sys.modules.get("torch"), "Size", None)
+    return not (kind.__module__ in ("builtins", "collections") or is_size or _is_named(kind))
+
+
+def _is_named(kind: Any) -> bool:
+    return issubclass(kind, tuple) and hasattr(kind, "_fields")
 
 
 def is_array(kind: Any) -> bool:
@@ -133,13 +143,16 @@ def needs_annotation(sent: str, got: str) -> str:
     return f"a {sent:.80} would become a {got}: annotate its class, or convert it yourself"
 
 
-def _only_items(copy: Callable[[Any], Any], value: Any) -> Any:
-    """For a subclass of a built-in container. The attributes of some dictionaries are their items."""
-    items = copy(value)
-    state = vars(value).items()
-    if lost := [k for k, v in state if v is not None and k != "__orig_class__" and (copy is list or k not in items)]:
+def _refuse_container(value: Any) -> NoReturn:
+    base = "dict" if isinstance(value, Mapping) else "set" if isinstance(value, Set) else "list"
+    raise Malformed(f"a {type(value).__name__:.80} would become a {base}: send {base}(value)")
+
+
+def _items_of_tuple(value: Any) -> list[Any]:
+    """For a subclass of a named tuple, which can have attributes."""
+    if lost := vars(value).keys() - caches_of(type(value)):
         raise Malformed(lost_attribute(type(value).__name__, min(lost)))
-    return items
+    return list(value)
 
 
 def _time_text(time: datetime.datetime | datetime.time) -> str:
@@ -175,7 +188,7 @@ def _dumper(kind: Any) -> Callable[[Any], Any]:
 
 
 def _checker(annotated: Set[Any]) -> Callable[[Any], Callable[[Any], object] | None]:
-    """Finds the attributes that a dump drops for good: those of containers, and of records and models under `Any`."""
+    """Finds what a dump drops for good: the classes of containers, and the attributes of classes under `Any`."""
 
     def check(value: Any) -> None:
         kind: Any = type(value)
@@ -183,7 +196,7 @@ def _checker(annotated: Set[Any]) -> Callable[[Any], Callable[[Any], object] | N
             raise Malformed(lost_attribute(kind.__name__, min(lost)))
 
     def for_class(kind: Any) -> Callable[[Any], object] | None:
-        if may_have_attributes(kind):
+        if not is_model(kind) and may_lose_its_class(kind):
             return simplifier(kind)
         has_state = kind.__private_attributes__ if is_model(kind) else is_record(kind) and has_hook(kind)
         return check if has_state and annotated.isdisjoint(kind.__mro__) else None

@@ -23,6 +23,7 @@ from ._chunked_calls import ChunkedTransfers
 from ._context import Context
 from ._destination import gate_for
 from ._handler import Handler, Interceptor
+from ._json_budget import JsonBudget
 from ._runners import OnThread
 from ._service import Servable
 
@@ -196,7 +197,12 @@ class Plan:
         self._services = [(name, list(_with_twins(handlers, chunked))) for name, handlers in declared]
         methods = [handler for _, handlers in self._services for handler in handlers]
         self._gate = gate_for(it.destination for it in methods)
-        self.handlers = [dataclasses.replace(it, interceptors=interceptors, gate=self._gate) for it in methods]
+        shared: Any = {
+            "interceptors": interceptors,
+            "gate": self._gate,
+            "budget": JsonBudget(self.settings.max_message),
+        }
+        self.handlers = [dataclasses.replace(it, **shared) for it in methods]
         if authenticator is not None:
             self.handlers.append(Handler("authentication", authenticator, is_async(authenticator), encode=_identity))
 

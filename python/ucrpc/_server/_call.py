@@ -4,10 +4,13 @@ import contextlib
 from collections.abc import Mapping
 from typing import Any
 
+import numpy as np
+
 from .. import _native
 from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
+from .._codec._stream_items import Encoded
 from .._core import _metadata
 from .._core._errors import Cancelled, DeadlineExceeded, bad_request, bad_response
 from .._core._file import FILE_KEY, File
@@ -16,6 +19,7 @@ from .._core._sans_io import Steps
 from .._gpu import _staging
 from .._payload._options import check_no_arrays, with_description
 from .._payload._received import Contents, Received, Reply
+from ._json_budget import JsonBudget
 from ._permit import Permit
 
 TRAILER_KEY = "ucrpc-trailer"
@@ -30,6 +34,7 @@ class ServerCall(Received):
     __slots__ = (
         "_arguments",
         "_is_plain",
+        "budget",
         "claim",
         "has_written",
         "held",
@@ -43,6 +48,9 @@ class ServerCall(Received):
         "sender",
         "written",
     )
+
+    budget: JsonBudget | None
+    """Set by the handler, and `None` once the request has been counted."""
 
     def begin(self, request: _native.Request) -> None:
         """Sets all attributes. As `__init__`, this would cost each call several hundred instructions more."""
@@ -69,6 +77,12 @@ class ServerCall(Received):
         if self.held is None:
             self.held = contextlib.ExitStack()
         return self.held
+
+    def count(self, message: bytes, object_size: int) -> None:
+        """Takes the memory for the request's JSON from the server's budget. Raises `ResourceExhausted`."""
+        if (budget := self.budget) is not None:
+            self.budget = None
+            self.until_end().enter_context(budget.taking(message, object_size))
 
     def contents(self) -> Contents:
         if self._contents is None:
@@ -130,8 +144,19 @@ class ServerCall(Received):
             arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
             for name, array in _ndarrays.to_arrays(arrays).items():
-                self.response[1][name] = _ndarrays.snapshot(array)
+                self.response[1][name] = self._snapshot(array)
         self._is_plain |= attachment is not None
+
+    def _snapshot(self, array: Array) -> Array:
+        """A load could write to a region while the response leaves, so a server with loads copies its arrays too."""
+        is_copied = self.permit is not None and not _ndarrays.is_immutable(array)
+        return _ndarrays.packed_copy(array) if is_copied else _ndarrays.snapshot(array)
+
+    def detach(self, item: Encoded) -> Encoded:
+        """Makes a stream's item with an attachment independent of later loads."""
+        if self.permit is not None and type(item) is tuple and isinstance(item[1], np.ndarray):
+            return item[0], self._snapshot(item[1])
+        return item
 
     def take_block(self, block: Any) -> None:
         """Makes the result of `reading` the attachment."""
@@ -182,7 +207,7 @@ class ServerCall(Received):
         result, self.result = _ndarrays.to_arrays(self.result or {}), None
         _ndarrays.check_frame(result, bad_response)
         metadata, arrays = self.response or ({}, {})
-        arrays |= {name: it if _device.among([it]) else _ndarrays.snapshot(it) for name, it in result.items()}
+        arrays |= {name: it if _device.among([it]) else self._snapshot(it) for name, it in result.items()}
 
         copies = yield from _staging.to_host(list(arrays.values()), self.check_awaited)
         self.response = metadata, dict(zip(arrays, copies, strict=True))

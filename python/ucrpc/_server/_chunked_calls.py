@@ -87,8 +87,8 @@ class ChunkedTransfers:
         result = call.result or {}
         size = _ndarrays.total_bytes(result)
         if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
-            # The arrays of a region are never copied.
-            is_detached = all(
+            # Only a server with loads copies the arrays of a region.
+            is_detached = call.permit is not None or all(
                 _ndarrays.is_immutable(it) or not _ndarrays.needs_no_snapshot(it) for it in result.values()
             )
             call.copy_result()

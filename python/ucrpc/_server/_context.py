@@ -85,8 +85,8 @@ class Context(CurrentCall):
     def allow_loads(self) -> contextlib.AbstractContextManager[None]:
         """Lets loads with `into` run while the handler waits inside this block, which must not use their arrays.
 
-        A long poll needs that, because a load otherwise waits for it. Async handlers also use a plain `with`. The code
-        after the block waits for the end of a running load, and raises `Unavailable` if that has broken off.
+        A long poll or a subscription needs that, because a load otherwise waits for it. Async handlers also use a plain
+        `with`. The code after the block waits for a running load, and raises `Unavailable` if that has broken off.
         """
         permit = self._call.permit
         return contextlib.nullcontext() if permit is None else permit.allow_loads()

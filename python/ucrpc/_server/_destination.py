@@ -78,6 +78,7 @@ class Destination:
         self, request: Incoming, call: ServerCall, runner: Runner, run: Callable[[Steps[Any]], Awaitable[Any]]
     ) -> None:
         """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
+        call.count(request.message, self._signature.object_size)
         arguments, references = await run(self._read_arguments(request))
 
         # The call may have waited in an interceptor, and `into` may take an engine out of service.

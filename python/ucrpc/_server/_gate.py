@@ -1,19 +1,16 @@
 """Keeps the handlers of a server and its loads apart. `_permit` is one call's side of this.
 
 A *load* is a call that receives into the server's own arrays, unless partial writes are harmless. It runs alone. All
-other calls are *readers*, and run side by side. Calls enter in the order of their arrival, with three exceptions:
+other calls are *readers*, and run side by side. Calls enter in the order of their arrival, with two exceptions:
 
 - A call that a running handler has made passes those that wait, because they may be waiting for that handler.
 - A load that has waited for long lets the readers behind it pass. They may be such calls, which have come by a way that
   does not show their origin.
-- A load *overtakes* a plain stream that waits for an event. A thread cannot be kept from waking, so the stream fails if
-  it does that while the arrays are written.
+
+A load waits for every reader that is inside. Reading an array leaves no trace, so a handler that waits for an event
+looks exactly like one that has read half of its result and waits for a device. Only `allow_loads` tells them apart.
 """
 
-import functools
-import math
-import sys
-import time
 import weakref
 from collections.abc import Callable, Iterator
 from typing import Protocol
@@ -21,10 +18,6 @@ from typing import Protocol
 from .. import _native
 from .._core._threads import new_lock
 from ._poisoning import PoisonedMemory
-from ._quiet import waits_for_event
-
-# A plain stream that has worked on its item for fewer seconds is likely to wake soon, so a load waits for it.
-_QUIET_AFTER = 0.25
 
 
 class Readiness(Protocol):
@@ -32,21 +25,16 @@ class Readiness(Protocol):
 
 
 class Visitor:
-    """A call as the gate sees it. Only the gate changes these attributes, except for `since`."""
+    """A call as the gate sees it. Only the gate changes these attributes while the call is inside."""
 
-    __slots__ = ("has_seen_half", "is_inside", "is_load", "is_overtaken", "path", "request", "since", "thread")
+    __slots__ = ("is_inside", "is_intercepted", "is_load", "path", "request")
 
     path: str
     request: _native.Request
     is_load: bool
     is_inside: bool
-    is_overtaken: bool
-    """A load has begun although this reader was inside."""
-    has_seen_half: bool
-    """It has run while a load was writing."""
-    thread: int
-    since: float
-    """When a plain stream began its current item. It is infinite for other calls."""
+    is_intercepted: bool
+    """Its interceptors have not let it through yet."""
 
 
 class Gate:
@@ -55,6 +43,8 @@ class Gate:
     def __init__(self) -> None:
         self.poisoned = PoisonedMemory()
         self.servers: weakref.WeakSet[Readiness] = weakref.WeakSet()
+        self.version = 0
+        """The number of loads that have entered."""
         self._lock = new_lock()
         self._readers: set[Visitor] = set()
         # Each load after the first is a call that the one before has made.
@@ -87,9 +77,6 @@ class Gate:
     def leave(self, visitor: Visitor) -> None:
         """Also gives up a place in the queue."""
         with self._lock:
-            if visitor.is_overtaken:
-                visitor.has_seen_half |= self._writer is not None
-                visitor.is_overtaken = False
             if visitor.is_load and visitor.is_inside:
                 self._end_load(visitor)
             self._readers.discard(visitor)
@@ -98,6 +85,12 @@ class Gate:
                 self._queue.pop(visitor, None)
                 self._nested.pop(visitor, None)
                 self._advance()
+
+    def end_interception(self, reader: Visitor) -> bool:
+        """Returns false if `break_deadlock` has put the reader out."""
+        with self._lock:
+            was_waiting, reader.is_intercepted = reader.is_intercepted, False
+            return was_waiting
 
     def end_writing(self, load: Visitor) -> None:
         """Notes that a load has all its arrays, so that the calls of its handler may enter."""
@@ -115,30 +108,28 @@ class Gate:
                 self._readers.add(load)
                 self._advance()
 
-    def look_again(self) -> None:
-        """Finds the streams that have become quiet."""
-        with self._lock:
-            self._advance()
+    def break_deadlock(self, load: Visitor) -> set[str]:
+        """Removes what may be waiting for a load that has waited for long. Returns the new ones of its obstacles.
 
-    def let_readers_pass(self, load: Visitor) -> set[str]:
-        """Admits the readers that wait behind `load`, and returns those of its obstacles' methods that are new."""
+        That is the readers behind it, and those that are held up by a lock which its own interceptors have taken.
+        """
         with self._lock:
-            obstacles = {it.path for it in self._loads or self._obstacles()} if not load.is_inside else set()
             if not self._loads and load is next(iter(self._nested or self._queue), None):
-                for reader in [it for it in self._queue if not it.is_load]:
-                    self._admit(reader, self._queue)
-            obstacles -= self._reported
-            self._reported |= obstacles
-            return obstacles
+                if all(it.is_intercepted for it in self._obstacles()):
+                    for reader in list(self._obstacles()):
+                        self._readers.remove(reader)
+                        reader.is_inside = reader.is_intercepted = False
+                    self._advance()
+                else:
+                    for reader in [it for it in self._queue if not it.is_load]:
+                        self._admit(reader, self._queue)
+            paths = set() if load.is_inside else {it.path for it in self._loads or self._obstacles()} - self._reported
+            self._reported |= paths
+            return paths
 
     def _end_writing(self, load: Visitor) -> None:
-        if self._writer is not load:
-            return
-        self._writer = None
-        if streams := [it for it in self._readers if it.is_overtaken and it.since != math.inf]:
-            frames = sys._current_frames()
-            for it in streams:
-                it.has_seen_half |= not (waits_for_event(frames.get(it.thread)) or self._has_pending_load(it))
+        if self._writer is load:
+            self._writer = None
 
     def _end_load(self, load: Visitor) -> None:
         self._end_writing(load)
@@ -159,12 +150,7 @@ class Gate:
 
     def _obstacles(self) -> Iterator[Visitor]:
         """The readers for which a load must wait."""
-        frames = functools.cache(sys._current_frames)
-        long_ago = time.monotonic() - _QUIET_AFTER
-        for it in self._readers:
-            is_quiet = it.since < long_ago and waits_for_event(frames().get(it.thread))
-            if not is_quiet and not self._has_pending_load(it):
-                yield it
+        return (it for it in self._readers if not self._has_pending_load(it))
 
     def _has_pending_load(self, reader: Visitor) -> bool:
         """Returns true if the handler of `reader` has made a call that is a load, for which it presumably waits."""
@@ -172,8 +158,7 @@ class Gate:
 
     def _admit(self, visitor: Visitor, queue: dict[Visitor, Callable[[], object]]) -> None:
         if visitor.is_load:
-            for reader in self._readers:
-                reader.is_overtaken |= not visitor.request.is_caused_by(reader.request)
+            self.version += 1
             self._loads.append(visitor)
             self._writer = visitor
         else:

@@ -24,6 +24,7 @@ from ._context import Context, enter
 from ._decoded_size import Field
 from ._destination import Destination
 from ._gate import Gate
+from ._json_budget import JsonBudget
 from ._permit import Paced, Permit
 from ._requests import Requests
 from ._runners import Runner
@@ -47,13 +48,15 @@ class Handler:
     decode: Callable[[bytes], Any] | None = None
     encode: Callable[[Any, ServerCall], Any] | None = None
     decode_item: Decoder[Any] | None = None
-    """Set if the client streams."""
+    """Set if the client streams, unless `item_decoder` makes it for each server."""
     server_streaming: bool = False
     takes_call: bool = False
     interceptors: tuple[Interceptor, ...] = ()
     destination: Destination | None = None
     gate: Gate | None = None
     """Set for all methods of a server that has a load."""
+    budget: JsonBudget | None = None
+    item_decoder: Callable[[JsonBudget], Decoder[Any]] | None = None
     request_types: Sequence[Sequence[Field]] = ()
     offer: Offer = Offer.NEVER
     chunked: ChunkedTransfers | None = None
@@ -62,35 +65,42 @@ class Handler:
     """Nothing is awaited before the response, so small calls are spared a second coroutine."""
 
     def __post_init__(self) -> None:
+        if self.item_decoder is not None and self.budget is not None:
+            object.__setattr__(self, "decode_item", self.item_decoder(self.budget))
         has_steps = self.interceptors or self.destination or self.chunked or self.decode or self.has_stream
         object.__setattr__(self, "_is_direct", not (has_steps or self.is_async))
 
     @property
+    def client_streaming(self) -> bool:
+        return self.decode_item is not None or self.item_decoder is not None
+
+    @property
     def has_stream(self) -> bool:
-        return self.decode_item is not None or self.server_streaming
+        return self.client_streaming or self.server_streaming
 
     def declaration(self) -> tuple[str, bool, bool]:
         """The method's name on the wire, and whether the client and the server stream there."""
         name = self.path.rpartition("/")[2]
         if self.chunked:
             return name + SUFFIX, True, True
-        return name, self.decode_item is not None, self.server_streaming
+        return name, self.client_streaming, self.server_streaming
 
     async def serve(self, request: _native.Request, runner: Runner) -> None:
         """Answers a request. It needs a `contextvars.Context` that ends with the call."""
         call = ServerCall()
         call.begin(request)
+        call.budget = self.budget
         cx = enter(call)
         permit = None
         if self.gate is not None:
-            permit = call.permit = Permit(self.gate, self.path, request, self.server_streaming, runner.pause)
+            permit = call.permit = Permit(self.gate, self.path, request, runner.pause)
         try:
             if self._is_direct:
                 if permit is not None and not permit.try_enter():
                     await permit.enter()
                 response = self.function(request.message, call if self.takes_call else cx)
-                if permit is not None and (permit.is_overtaken or not permit.is_inside):
-                    await permit.confirm()
+                if permit is not None:
+                    permit.confirm()
                 try:
                     response = response if self.encode is None else self.encode(response, call)
                 except Exception as error:
@@ -130,6 +140,8 @@ class Handler:
 
     async def _intercept(self, call: ServerCall, cx: Context, runner: Runner) -> Any:
         has_succeeded = False
+        if call.permit is not None:
+            await call.permit.begin_interception()
         async with contextlib.AsyncExitStack() as stack:
             for interceptor in self.interceptors:
                 manager = interceptor(self.path, cx)
@@ -137,6 +149,8 @@ class Handler:
                     stack.enter_context(manager)
                 else:
                     await stack.enter_async_context(runner.adapt(manager, call.request))
+            if call.permit is not None:
+                call.permit.end_interception(self.destination is not None and not self.destination.may_be_partial)
 
             response = await self._handle(call, cx, runner)
             # An interceptor may hold a lock that protects these arrays.
@@ -171,7 +185,7 @@ class Handler:
             if call.reading is not None:
                 call.take_block(await runner.wait(call.reading))
             if permit is not None:
-                await permit.confirm()
+                permit.confirm()
             has_succeeded = True
         finally:
             # This happens before an interceptor releases its lock. A result that cannot leave poisons nothing.
@@ -203,7 +217,7 @@ class Handler:
                 try:
                     message: Encoded
                     if isinstance(item, WITH_ATTACHMENTS):
-                        message = encode_item(lambda it: encode(it, call), item)
+                        message = call.detach(encode_item(lambda it: encode(it, call), item))
                     else:
                         message = encode(item, call)
                 except Exception as error:

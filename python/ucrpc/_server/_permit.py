@@ -1,12 +1,12 @@
 """One call's way through the gate of its server: when it enters and leaves, and how it waits.
 
-A call with one response is inside from before its handler until its result has been copied or sent. A stream is inside
-only while it makes an item, and leaves while it waits for its client or for an event.
+A call with one response is inside from before its interceptors until its result has been copied or sent. A stream is
+inside while it makes an item, and leaves at each `yield`. Both also leave while they wait for their client or inside
+`allow_loads`.
 """
 
 import asyncio
 import contextlib
-import math
 import threading
 import time
 import types
@@ -20,34 +20,36 @@ from .._core._reactor import call_on
 from .._payload import _ownership
 from ._gate import Gate, Visitor
 from ._poisoning import PoisonedMemory
-from ._quiet import awaits_event
 
 T = TypeVar("T")
 
 Pause: TypeAlias = Callable[[_native.Op, _native.Request], Awaitable[None]]
 """Blocks a thread until an operation has ended, or for a moment. Raises if the call is over."""
 
-# The seconds after which a load on a loop looks for streams that have become quiet.
+# A load on a loop looks at the clock after this many seconds.
 _LOOK_AGAIN = 0.05
 
-_REMEDY = "a handler that only waits must do that inside `with cx.allow_loads():`"
-_LONG_WAIT = f"%s is waiting for a call of %s, and new calls wait behind it: {_REMEDY}"
+_REMEDY = "a handler that does not use those arrays while it waits must wait inside `with cx.allow_loads():`"
+_LONG_WAIT = f"%s is waiting for a call of %s, which may be using the server's arrays, and so are new calls: {_REMEDY}"
+_TWO_VERSIONS = "a load has changed the server's arrays"
 
 
 class Permit(Visitor):
-    __slots__ = ("_allowing", "_gate", "_is_new", "_is_stepping", "_is_stream", "_pause")
+    __slots__ = ("_allowing", "_gate", "_is_new", "_is_stepping", "_owes_answer", "_pause", "_refusal", "_thread")
 
-    def __init__(self, gate: Gate, path: str, request: _native.Request, is_stream: bool, pause: Pause | None):
+    def __init__(self, gate: Gate, path: str, request: _native.Request, pause: Pause | None):
         """An async handler has no `pause`."""
         self.path = path
         self.request = request
-        self.is_load = self.is_inside = self.is_overtaken = self.has_seen_half = False
-        self.thread = threading.get_ident()
-        self.since = math.inf
+        self.is_load = self.is_inside = self.is_intercepted = False
+        self._thread = threading.get_ident()
         self._gate = gate
-        self._is_stream = is_stream
         self._pause = pause
         self._is_new = True
+        # The handler has read from its client's stream since its last item.
+        self._owes_answer = False
+        # Why the handler may not answer, even if it has caught this exception.
+        self._refusal: Unavailable | None = None
         # How many blocks of `allow_loads` are open.
         self._allowing = 0
         # The handler's own code may be running. On a loop, that tells it from the tasks that it has started.
@@ -56,9 +58,9 @@ class Permit(Visitor):
     def try_enter(self) -> bool:
         """Does the same as `enter` if that needs no waiting. Otherwise, `enter` must follow."""
         gate = self._gate
-        if self.has_seen_half or (gate.starting and self._is_new) or not gate.try_enter(self) or gate.poisoned:
+        if (gate.starting and self._is_new) or not gate.try_enter(self) or gate.poisoned:
             return False
-        self._begin()
+        self._is_new = False
         return True
 
     async def enter(self) -> None:
@@ -67,11 +69,24 @@ class Permit(Visitor):
             await self.acquire(is_load=False)
             try:
                 self._gate.poisoned.check()
-                if self.has_seen_half:
-                    raise Unavailable(f"{self.path} has woken while a load wrote the server's arrays: {_REMEDY}")
-            except Unavailable:
+            except Unavailable as refusal:
+                self._refusal = refusal
                 self.leave()
                 raise
+
+    async def begin_interception(self) -> None:
+        """Enters before the interceptors, which also see a call that `enter` will refuse."""
+        self.is_intercepted = True
+        if not self.try_enter():
+            await self.acquire(is_load=False)
+
+    def end_interception(self, may_load: bool) -> None:
+        """Raises `Unavailable` if the interceptors may have seen another version than the handler would."""
+        is_undisturbed = self._gate.end_interception(self)
+        if may_load:
+            self.leave()
+        elif not is_undisturbed:
+            raise Unavailable(f"{_TWO_VERSIONS} while an interceptor of {self.path} was waiting: loads need no lock")
 
     async def acquire(self, is_load: bool) -> None:
         """Waits until the call is inside, in whatever state the arrays are."""
@@ -82,12 +97,7 @@ class Permit(Visitor):
             except BaseException:
                 self.leave()
                 raise
-        self._begin()
-
-    def _begin(self) -> None:
         self._is_new = False
-        if self._is_stream and self._pause is not None:
-            self.since = time.monotonic()
 
     async def _wait_on_thread(self, pause: Pause) -> None:
         admitting, admitted = _native.pipe()
@@ -116,13 +126,11 @@ class Permit(Visitor):
         due = time.monotonic() + patience
         while not self.is_inside:
             await pause()
-            if self.is_load:
-                self._gate.look_again()
-                if time.monotonic() > due:
-                    patience *= 2
-                    due = time.monotonic() + patience
-                    for path in self._gate.let_readers_pass(self):
-                        log.warning(_LONG_WAIT, self.path, path)
+            if self.is_load and time.monotonic() > due:
+                patience *= 2
+                due = time.monotonic() + patience
+                for path in self._gate.break_deadlock(self):
+                    log.warning(_LONG_WAIT, self.path, path)
 
     @property
     def poisoned(self) -> PoisonedMemory:
@@ -137,23 +145,23 @@ class Permit(Visitor):
     def end_load(self) -> None:
         self._gate.end_load(self)
 
-    async def confirm(self) -> None:
+    def confirm(self) -> None:
         """Raises `Unavailable` unless what the handler has just made comes from whole arrays."""
-        if (self.is_overtaken or not self.is_inside) and not self._allowing:
-            self.leave()
-            await self.enter()
+        if self._refusal is not None:
+            raise self._refusal
 
     async def next_of(self, items: AsyncIterator[T]) -> T:
         """Makes the next item of a stream. The caller leaves when it has copied that."""
         if not self._allowing or self._pause is None:
             await self.enter()
         item = await (self.run(anext(items)) if self._pause is None else anext(items))
-        await self.confirm()
+        self.confirm()
+        self._owes_answer = False
         return item
 
     @types.coroutine
     def run(self, awaitable: Awaitable[T]) -> Generator[Any, Any, T]:
-        """Awaits an async handler. If it begins to wait for an event, it leaves, and is resumed only inside again."""
+        """Awaits an async handler. If it waits inside `allow_loads`, it leaves, and is resumed only inside again."""
         steps = _awaiting(awaitable)
         error: BaseException | None = None
         while True:
@@ -167,7 +175,7 @@ class Permit(Visitor):
                 self._is_stepping = False
                 error = None
 
-            if self._allowing or (self._is_stream and awaits_event(steps)):
+            if self._allowing:
                 self.leave()
             try:
                 try:
@@ -192,11 +200,26 @@ class Permit(Visitor):
                 return error or refusal
         return error
 
+    def _may_leave(self) -> bool:
+        is_own = self._is_stepping and self._thread == threading.get_ident()
+        return is_own and not self.is_load and (self.is_inside or self._allowing > 0)
+
+    @contextlib.contextmanager
+    def awaiting_client(self) -> Iterator[None]:
+        """Lets loads run, because no client may hold them up. Raises if one comes between two reads for one answer."""
+        is_watched = self._may_leave() and not self._allowing
+        version = self._gate.version
+        with self.allow_loads():
+            yield
+        if is_watched and self._owes_answer and self._gate.version != version:
+            self._refusal = Unavailable(f"{_TWO_VERSIONS} in the middle of the requests for {self.path}: {_REMEDY}")
+            raise self._refusal
+        self._owes_answer |= is_watched
+
     @contextlib.contextmanager
     def allow_loads(self) -> Iterator[None]:
         """Has no effect outside the handler, in a load, or in a thread or a task that the handler has started."""
-        is_own = self._is_stepping and self.thread == threading.get_ident()
-        if self.is_load or not is_own or not (self.is_inside or self._allowing):
+        if not self._may_leave():
             yield
             return
 

@@ -29,8 +29,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
 
     def __init__(self, messages: _native.Receiver, decode: Decoder[Any], permit: Permit | None = None):
         self._messages = messages
-        # A load must not wait for a client.
-        self._waiting = contextlib.nullcontext if permit is None else permit.allow_loads
+        self._waiting = contextlib.nullcontext if permit is None else permit.awaiting_client
         self._decode: Decoder[T_co] = decode
         # The native stream wakes only its last reader.
         self._reading = threading.Lock()

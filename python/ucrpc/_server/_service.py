@@ -11,13 +11,14 @@ from .._codec import _json, _stream_hints
 from .._codec._arguments import ARGUMENTS, TypedSignature
 from .._codec._decorators import is_async
 from .._codec._method import Method, public_methods
-from .._codec._stream_items import Encoded, raw_message
+from .._codec._stream_items import Decoder, Encoded, raw_message
 from .._core._errors import bad_request
 from ._call import ServerCall
 from ._chunked_calls import Offer
 from ._context import Context
 from ._destination import Chooser, Destination, Into
 from ._handler import Handler
+from ._json_budget import UNCOUNTED, JsonBudget
 from ._one_pass import OnePass
 from ._requests import Requests
 
@@ -33,6 +34,11 @@ class Servable(abc.ABC):
     @abc.abstractmethod
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
         """The full name, and the methods."""
+
+
+def _decoder_of(signature: TypedSignature, budget: JsonBudget) -> Decoder[Any]:
+    """A handler decides how long it keeps an item, so only the limit for one message applies."""
+    return functools.partial(signature.decode_request, lambda message: budget.check(message, signature.object_size))
 
 
 class _ServedMethod:
@@ -52,7 +58,7 @@ class _ServedMethod:
                 self._serve_upload,
                 is_async(self._function),
                 encode=self._encode_item if signature.is_stream else self._encode,
-                decode_item=signature.decode_request,
+                item_decoder=functools.partial(_decoder_of, signature),
                 server_streaming=signature.is_stream,
                 takes_call=True,
             )
@@ -68,6 +74,8 @@ class _ServedMethod:
         return Handler(*common, encode=self._encode, takes_call=True, destination=destination, offer=offer)
 
     def _serve(self, message: bytes, call: ServerCall) -> Any:
+        if len(message) > UNCOUNTED:
+            call.count(message, self._signature.object_size)
         try:
             arguments = self._signature.arguments(message, call.read_arrays())
         except Malformed as error:
@@ -79,6 +87,7 @@ class _ServedMethod:
         try:
             arrays = call.read_arrays()
             message = arrays.pop(ARGUMENTS).tobytes() if ARGUMENTS in arrays else b"{}"
+            call.count(message, self._signature.object_size)
             arguments = self._signature.arguments(message, arrays)
         except Malformed as error:
             raise bad_request(str(error)) from None
@@ -109,9 +118,11 @@ class Service(Servable):
     - The constraints of pydantic also hold outside its models, as in `PositiveInt` or in its dataclasses.
     - A model's validators run only at the receiver, which fails the call if they or a union have changed the value.
     - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
-    - Attributes that are no fields, such as the private ones of a model, do not travel. The receiver's hooks and
-      defaults make them, and the call fails unless they equal the sender's, who sends a digest of 64 bits for each.
-      Locks, open files and other objects that pickle refuses count as equal, as do the contents of device tensors.
+    - Attributes that are no fields, such as the private ones of a model, do not travel, and neither do excluded fields.
+      Each must be blank: `None`, zero, empty, a `threading.Lock` or `RLock`, or the default that its model declares.
+      The call fails unless the receiver's hooks and defaults make the same blank.
+    - A serializer's output must show each scalar of its input, as text or in base64 or hex. The sender then adds a
+      digest of that input, and the call fails unless the receiver's validators make it again.
     - A `SecretStr` raises `TypeError`.
     - A validator with `mode="before"` gets the values in JSON's form, and must accept the names of aliased fields.
     - One array may occur many times in a value. If the method has a model or a `bytearray`, which would copy it each
@@ -198,14 +209,16 @@ class Service(Servable):
         - If an array that it names is missing, or has another dtype or shape, the call fails before anything is
           written. Other arrays get new memory. With `exact_into`, they fail the call in the same way if they are in a
           parameter that it names, and so does another value there that does not fit an annotation without classes.
-        - The call is a *load*: from then on until its function has returned, no other handler of the server runs,
-          except for the calls that this function makes. It first waits for the running handlers, and new calls wait for
-          it. After 1 s, and then at intervals that double, it logs that and lets the waiting calls pass. A plain call
-          keeps its worker while it waits.
-        - A stream delays a load only while it makes an item. It does not while it waits for its client, inside
-          `Context.allow_loads`, for an `Event`, a `Condition` or a `Queue` of the standard library, or in an
-          `asyncio.sleep` of at least 1 s. A plain stream that wakes from such an object while the arrays are written
-          fails with `Unavailable`, unless it waits inside `allow_loads`.
+        - The call is a *load*: from then on until its function has returned, no other handler or interceptor of the
+          server runs, except for the calls that this function makes. It first waits for the running handlers, and new
+          calls wait for it. After 1 s, and then at intervals that double, it logs that and lets the waiting calls pass.
+          A plain call keeps its worker while it waits. A handler that starts a load on its own server must not use the
+          arrays until that has ended.
+        - Loads run while a stream is at a `yield`, while a handler waits for its client's next request, and inside
+          `Context.allow_loads`. They wait for all else. A call fails with `Unavailable` if a load comes between two
+          requests that it reads without a `yield` between them, unless it reads them inside `allow_loads`.
+        - If a load has waited for 1 s only for calls whose interceptors have not let them through, such as for a lock,
+          it goes ahead, and those calls fail with `Unavailable`.
         - If the transfer or the function of a load fails, the server is not ready, and its other methods raise
           `Unavailable`, until calls have loaded those arrays again.
         - `partial_into` declares partial writes harmless, as in a buffer for inputs, or in a cache whose function marks
