@@ -93,7 +93,7 @@ def test_a_program_exits_cleanly_with_calls_in_flight(transport: str, kind: str)
 @pytest.mark.parametrize("place", ["encoder", "loop"])
 def test_the_exit_does_not_unwind_a_daemon_thread_through_native_frames(place: str) -> None:
     source = """
-        import asyncio, os, sys, threading, time, types, ucrpc
+        import asyncio, collections, os, sys, threading, time, types, ucrpc
         inside = threading.Event()
 
         def stay(*_):
@@ -103,6 +103,7 @@ def test_the_exit_does_not_unwind_a_daemon_thread_through_native_frames(place: s
 
         class Value(list):
             __iter__ = stay
+        value = collections.ChainMap(Value())
 
         service = ucrpc.Service("test.Slow")
         @service.method
@@ -112,7 +113,7 @@ def test_the_exit_does_not_unwind_a_daemon_thread_through_native_frames(place: s
 
         async def call():
             asyncio.get_running_loop().create_future = stay
-            await ucrpc.AsyncChannel(server.address).bind(work)(Value() if sys.argv[1] == "encoder" else 1)
+            await ucrpc.AsyncChannel(server.address).bind(work)(value if sys.argv[1] == "encoder" else 1)
 
         thread = threading.Thread(target=lambda: asyncio.run(call()), daemon=True)
         thread.start()
