@@ -134,18 +134,20 @@ def _check_views(array: Any) -> None:
         return
 
     array.view(arrow.binary_view()).validate(full=True)
-    views = views_of(array, buffers)
+    views = views_of(array, buffers) if array.null_count else numbers(array, buffers[1], "4i4")
     is_long = views[:, LENGTH] > MAX_INLINE
-    short = views[~is_long]
+    short = views.compress(~is_long, axis=0)
     arrow.Array.from_buffers(array.type, len(short), [None, arrow.py_buffer(short)]).validate(full=True)
     if not is_long.any():
         return
 
     # All views are valid if the runs that they cover are, and none of them begins or ends within a character.
-    text = Text(views[is_long], buffers[2:])
+    text = Text(views.compress(is_long, axis=0) if len(short) else views, buffers[2:])
     data = b"".join([*text.by_buffer()[0], b"\0"])
     parts = [None, arrow.py_buffer(text.runs.before()), arrow.py_buffer(data)]
     arrow.Array.from_buffers(arrow.large_string(), len(text.runs.starts), parts).validate(full=True)
+    if data.isascii():
+        return
     for bounds in (text.starts, text.ends):
         if (np.frombuffer(data, np.uint8)[text.runs.locate(bounds)] & 0xC0 == 0x80).any():
             raise ValueError("a view begins or ends within a character of UTF-8")
