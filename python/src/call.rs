@@ -21,7 +21,6 @@ use crate::{
     cancel_scope::Watch,
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
     file::{OpenFile, OpenTarget, Target, check_attached},
-    item::Item,
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
@@ -271,7 +270,7 @@ impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
             if let Some(file) = target_file {
                 check_attached(&received.metadata, &received.attachment)?;
                 // A cancellation waits for this write, so that the file is the caller's again when the call has raised.
-                let mut block = Some(Ok(Item::of_attachment(mem::take(&mut received.attachment))));
+                let mut block = Some(Ok(((), mem::take(&mut received.attachment).into())));
                 received.landed =
                     Box::pin(file.write(signal, None, move |_| Poll::Ready(block.take()))).await? as usize;
             }

@@ -16,13 +16,16 @@ use std::{
 use futures_core::Stream;
 use pyo3::{exceptions::PyOSError, prelude::*};
 use ucrpc::{
+    __generated::prost::Message,
     FileRange, FileTarget, Metadata, Peer, Status, Streaming,
-    raw::__private::files::{self as files, CallCheck, Refusal, SharedFile},
+    raw::{
+        __private::files::{self as files, CallCheck, Refusal, SharedFile},
+        wire::Segments,
+    },
 };
 
 use crate::{
     errors::invalid,
-    item::Item,
     layout,
     lock::lock,
     memory::{
@@ -181,25 +184,24 @@ impl OpenTarget {
 }
 
 impl Target {
-    /// Writes the attachments of the items that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
+    /// Writes the attachments of the messages that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
     /// requests these are, it only waits for the system call that has begun.
-    pub(crate) async fn write(
+    pub(crate) async fn write<M: Message + 'static>(
         self,
         cancellation: Cancellation,
         call: Option<CallCheck>,
-        mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Item, Status>>> + Send + Unpin + 'static,
+        mut next: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<(M, Segments), Status>>> + Send + Unpin + 'static,
     ) -> Result<u64, Status> {
         let Self { file, length, .. } = self;
         let signal = cancellation.clone();
         let mut room = length;
         let blocks = PollFn(move |cx: &mut Context<'_>| {
             signal.check()?;
-            let fit = |mut item: Item| {
-                let block = std::mem::take(&mut item.attachment);
+            let fit = |(message, block): (M, Segments)| {
                 let too_long =
                     || Status::out_of_range(format!("more than the File's length of {length} bytes has arrived"));
                 room = room.checked_sub(block.len() as u64).ok_or_else(too_long)?;
-                Ok((item, block))
+                Ok((message, block))
             };
             next(cx).map(|block| block.map(|block| block.and_then(fit)))
         });

@@ -29,10 +29,6 @@ impl Item {
         Self { pieces: pieces.into(), ..Self::default() }
     }
 
-    pub(crate) fn of_attachment(attachment: impl Into<Segments>) -> Self {
-        Self { attachment: attachment.into(), ..Self::default() }
-    }
-
     pub(crate) fn of_file(file: OpenFile) -> Self {
         Self { file: Some(Box::new(file)), ..Self::default() }
     }

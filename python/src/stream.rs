@@ -230,7 +230,12 @@ impl Receiver {
 
         let work = async move {
             let source = reading.clone();
-            let next = move |cx: &mut Context<'_>| lock(&source).poll_item(cx);
+            let next = move |cx: &mut Context<'_>| {
+                lock(&source).poll_item(cx).map_ok(|mut item| {
+                    let attachment = std::mem::take(&mut item.attachment);
+                    (item, attachment)
+                })
+            };
             file.write(signal, call, next).await.inspect_err(|status| fail(&reading, status.clone()))
         };
         Ok(Op::new(work).cancelled_by(cancellation).followed_by(afterwards))
