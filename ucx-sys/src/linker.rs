@@ -10,6 +10,7 @@ use core::mem::offset_of;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::unix::fs::OpenOptionsExt;
 
 use libc::{Elf64_Ehdr, Elf64_Phdr};
 
@@ -26,7 +27,7 @@ thread_local! {
     static WORK: Cell<*mut ()> = const { Cell::new(core::ptr::null_mut()) };
 }
 
-/// Runs `work` with the dynamic linker's lock, or without it in a sandbox that forbids `memfd_create` or hides `/proc`. `work` may load
+/// Runs `work` with the dynamic linker's lock, or without it in a sandbox that allows no file in memory or hides `/proc`. `work` may load
 /// libraries. It must not wait for another thread, which may need that lock, and a panic in it aborts the process.
 pub(crate) fn exclusively<T>(work: impl FnOnce() -> T) -> T {
     let (mut work, mut result) = (Some(work), None);
@@ -37,7 +38,8 @@ pub(crate) fn exclusively<T>(work: impl FnOnce() -> T) -> T {
     };
     let mut once: &mut dyn FnMut() = &mut once;
     WORK.set((&raw mut once).cast());
-    load_from_memory();
+    // A seccomp filter may kill the process for `memfd_create`, as systemd's manual suggests next to `MemoryDenyWriteExecute`.
+    _ = unnamed_file().and_then(load_from).or_else(|| memfd().and_then(load_from));
     WORK.set(core::ptr::null_mut());
     once();
     result.expect("the work has run in the constructor, or just now")
@@ -50,13 +52,24 @@ extern "C" fn constructor() {
     }
 }
 
-/// Loads and unloads an [`Image`]. `None` if that is not possible.
-fn load_from_memory() -> Option<()> {
+fn unnamed_file() -> Option<File> {
+    File::options().write(true).custom_flags(libc::O_TMPFILE | libc::O_EXCL).mode(0o600).open("/dev/shm").ok()
+}
+
+fn memfd() -> Option<File> {
     // SAFETY: the name is a C string. The system call is older than glibc's wrapper.
     let descriptor = unsafe { libc::syscall(libc::SYS_memfd_create, c"ucrpc-linker-lock".as_ptr(), libc::MFD_CLOEXEC) };
     // SAFETY: the descriptor is new, so nothing else owns it.
-    let mut file = (descriptor >= 0).then(|| unsafe { File::from_raw_fd(descriptor as libc::c_int) })?;
-    let image = Image::new()?;
+    (descriptor >= 0).then(|| unsafe { File::from_raw_fd(descriptor as libc::c_int) })
+}
+
+/// Writes an [`Image`] to an empty `file`, and loads and unloads it. `None` if that is not possible.
+fn load_from(mut file: File) -> Option<()> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the place can be written to.
+    unsafe { libc::getrlimit(libc::RLIMIT_FSIZE, &mut limit) };
+    // A write beyond `ulimit -f` would end the process with SIGXFSZ.
+    let image = Image::new().filter(|_| limit.rlim_cur >= size_of::<Image>() as libc::rlim_t)?;
     // SAFETY: the image consists of integers without padding.
     file.write_all(unsafe { core::slice::from_raw_parts((&raw const image).cast(), size_of::<Image>()) }).ok()?;
     // A debugger opens this path too, and `/proc/self` would lead it to a descriptor of its own.
@@ -137,6 +150,37 @@ fn header_of_libc() -> Option<Elf64_Ehdr> {
 #[cfg(test)]
 mod tests {
     use std::{sync::mpsc, time::Duration};
+
+    /// Has a seccomp filter answer a system call of this thread, and of those that it starts, with `action`.
+    fn filter(call: libc::c_long, action: u32) {
+        let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+        let mut steps = [
+            step(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0),
+            step(libc::BPF_JMP | libc::BPF_JEQ, 1, call as u32),
+            step(libc::BPF_RET, 0, action),
+            step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+        // SAFETY: the kernel copies the program, which lives until the call has returned.
+        unsafe {
+            assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1_u64, 0_u64, 0_u64, 0_u64), 0);
+            assert_eq!(libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &raw const program), 0);
+        }
+    }
+
+    #[test]
+    fn a_filter_that_kills_for_memfd_create_leaves_the_process_and_the_lock() {
+        let filtered = std::thread::spawn(|| {
+            filter(libc::SYS_memfd_create, libc::SECCOMP_RET_KILL_PROCESS);
+            other_threads_load_no_library_meanwhile();
+        });
+        assert!(filtered.join().is_ok());
+    }
+
+    #[test]
+    fn a_memfd_serves_without_dev_shm() {
+        assert_eq!(super::memfd().and_then(super::load_from), Some(()));
+    }
 
     #[test]
     fn other_threads_load_no_library_meanwhile() {
