@@ -90,6 +90,8 @@ async fn failure(host: &str) {
     let never_tcp = async || call(&client).await.inspect(|is_ucx| assert!(is_ucx, "a call has taken tcp"));
 
     set("1: DOWN", "1");
+    let hasty = client.echo(request("")).timeout(Duration::from_millis(20)).await.expect_err("no cable");
+    assert!(hasty.message().contains("rdma"), "{hasty}");
     let never_tcp =
         async || never_tcp().await.inspect_err(|status| assert!(status.message().contains("rdma"), "{status}"));
     let names_port = |status: Status| status.code() == Code::ERDMA && status.message().contains("sim0:1 is down");
