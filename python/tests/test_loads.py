@@ -378,9 +378,7 @@ def test_a_lock_in_an_interceptor_cannot_hold_up_a_load(kind: str, monkeypatch: 
     with serving(kind, interceptors=[locking]) as (_, remote, _):
         loading = ucrpc.future(remote.load, 1, model(1))
         until(is_locked.is_set)
-        with pytest.raises(ucrpc.Unavailable, match="loads need no lock"):
-            remote.read()
-        assert (loading.result(), remote.read()) == (None, {1})
+        assert (remote.read(), loading.result()) == ({1}, None)
 
 
 def test_no_response_of_a_server_with_loads_refers_to_a_region() -> None:

@@ -86,11 +86,10 @@ class Gate:
                 self._nested.pop(visitor, None)
                 self._advance()
 
-    def end_interception(self, reader: Visitor) -> bool:
-        """Returns false if `break_deadlock` has put the reader out."""
+    def end_interception(self, reader: Visitor) -> None:
+        """From now on, `break_deadlock` does not put the reader out."""
         with self._lock:
-            was_waiting, reader.is_intercepted = reader.is_intercepted, False
-            return was_waiting
+            reader.is_intercepted = False
 
     def end_writing(self, load: Visitor) -> None:
         """Notes that a load has all its arrays, so that the calls of its handler may enter."""

@@ -31,7 +31,7 @@ _LOOK_AGAIN = 0.05
 
 _REMEDY = "a handler that does not use those arrays while it waits must wait inside `with cx.allow_loads():`"
 _LONG_WAIT = f"%s is waiting for a call of %s, which may be using the server's arrays, and so are new calls: {_REMEDY}"
-_TWO_VERSIONS = "a load has changed the server's arrays"
+_TWO_VERSIONS = f"a load has changed the server's arrays in the middle of the requests for %s: {_REMEDY}"
 
 
 class Permit(Visitor):
@@ -81,12 +81,10 @@ class Permit(Visitor):
             await self.acquire(is_load=False)
 
     def end_interception(self, may_load: bool) -> None:
-        """Raises `Unavailable` if the interceptors may have seen another version than the handler would."""
-        is_undisturbed = self._gate.end_interception(self)
+        """The call may be outside afterwards, so `enter` must follow."""
+        self._gate.end_interception(self)
         if may_load:
             self.leave()
-        elif not is_undisturbed:
-            raise Unavailable(f"{_TWO_VERSIONS} while an interceptor of {self.path} was waiting: loads need no lock")
 
     async def acquire(self, is_load: bool) -> None:
         """Waits until the call is inside, in whatever state the arrays are."""
@@ -212,7 +210,7 @@ class Permit(Visitor):
         with self.allow_loads():
             yield
         if is_watched and self._owes_answer and self._gate.version != version:
-            self._refusal = Unavailable(f"{_TWO_VERSIONS} in the middle of the requests for {self.path}: {_REMEDY}")
+            self._refusal = Unavailable(_TWO_VERSIONS % self.path)
             raise self._refusal
         self._owes_answer |= is_watched
 
