@@ -35,11 +35,16 @@ impl ServerInfo {
 }
 
 /// Waits for the first list, and returns one entry for each address in it. Servers that the list has dropped are left out.
+///
+/// Fails while the channel keeps an old list, because a caller that goes through the result would miss a server that has joined.
 pub(crate) async fn servers(channel: Channel) -> Result<Vec<ServerInfo>, Status> {
     let mut servers = BTreeMap::new();
     for entry in channel.all().parts().await?.iter().filter_map(|part| part.server()) {
         let server = servers.entry(entry.address.to_string()).or_insert_with_key(|it| ServerInfo::new(it.clone()));
         server.tags.extend((!entry.tag.is_empty()).then(|| entry.tag.to_string()));
+    }
+    if let Some(error) = channel.resolve_error() {
+        return Err(Status::unavailable(format!("the list of servers is out of date: {error}")));
     }
     for health in channel.health() {
         if let Some(server) = servers.get_mut(&health.address.to_string()) {

@@ -119,6 +119,7 @@ impl Server {
         }
         if settings.http || settings.pages || settings.grpc {
             let protocol = Http::new().pages(settings.pages).grpc(settings.grpc);
+            let protocol = fallback.iter().fold(protocol, |http, channel| http.channel("fallback", &channel.inner));
             builder = builder.protocol(protocol).measure_latency(true);
         }
         if let Some(tls) = settings.tls {

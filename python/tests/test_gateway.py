@@ -197,6 +197,7 @@ def test_sessions_stay_on_their_workers() -> None:
         ({"interceptors": [lambda *_: contextlib.nullcontext()]}, {}, "cannot have interceptors"),
         ({"metadata": {"a": "b"}}, {}, "or metadata"),
         ({}, {"route_by": "session"}, "c_murmurhash"),
+        ({"balance": "c_murmurhash"}, {}, "give the server route_by"),
         ({}, {"route_by": "session", "fallback": None}, "needs fallback"),
     ],
 )
@@ -278,6 +279,56 @@ def test_a_channel_lists_its_servers_and_calls_each(tmp_path: Path) -> None:
 def test_a_list_that_cannot_be_read_is_an_error_and_not_empty(tmp_path: Path) -> None:
     with pytest.raises(ucrpc.Unavailable, match="absent"):
         ucrpc.Channel(f"file://{tmp_path}/absent", timeout=PATIENCE).servers()
+
+
+@pytest.mark.parametrize("why", ["has no server", "No such file"])
+def test_a_list_that_is_out_of_date_is_an_error_until_it_is_current(tmp_path: Path, why: str) -> None:
+    def publish(*addresses: str) -> None:
+        (tmp_path / "new").write_text("\n".join(addresses))
+        (tmp_path / "new").replace(listing)
+
+    def listed() -> list[str] | str:
+        try:
+            return [it.address for it in channel.servers()]
+        except ucrpc.Unavailable as error:
+            return error.message
+
+    listing = tmp_path / "servers"
+    with cluster("a", "b") as workers:
+        publish(workers["a"])
+        channel = ucrpc.Channel(f"file://{listing}", timeout=PATIENCE)
+        assert listed() == [workers["a"]]
+
+        (publish if why == "has no server" else listing.unlink)()
+        until(lambda: why in listed())
+        assert proxy(channel).who() == "a"
+
+        publish(*workers.values())
+        until(lambda: listed() == sorted(workers.values()))
+
+
+def test_a_gateway_has_metrics_of_its_workers_and_streams() -> None:
+    def metric(name: str) -> list[str]:
+        with urllib.request.urlopen(gateway.address.replace("tcp", "http") + "/metrics", timeout=PATIENCE) as reply:
+            lines = reply.read().decode().splitlines()
+        return [line.split()[-1] for line in lines if line.startswith(name + "{")]
+
+    with serve(Worker()) as worker, relay(worker.address, http=True) as gateway:
+        remote = proxy(gateway.address)
+        assert remote.who() == "worker"
+        assert metric("ucrpc_channel_servers_down") == ["0"]
+
+        assert list(itertools.islice(remote.names(), 3)) == ["worker"] * 3
+        until(lambda: metric("ucrpc_server_first_message_seconds_count") == ["1"])
+
+        worker.close(0)
+
+        def is_counted() -> bool:
+            with pytest.raises(ucrpc.Unavailable):
+                remote.who()
+            return metric("ucrpc_channel_servers_down") == ["1"]
+
+        until(is_counted)
 
 
 def test_a_registration_lasts_until_it_is_closed_or_its_program_ends(etcd: str) -> None:

@@ -195,7 +195,8 @@ class AsyncChannel(Caller):
     async def servers(self) -> list[ServerInfo]:
         """Returns the servers that the channel's list has now, whether they can be reached or not, sorted by address.
 
-        This waits for the first list, within the channel's timeout, and raises `Unavailable` if it has no server.
+        This waits for the first list, within the channel's timeout. It raises `Unavailable` while the list has no
+        server or cannot be read, although calls then go on to the servers that the channel knows.
         """
         return to_servers(await finish(self._with_token().servers()))
 

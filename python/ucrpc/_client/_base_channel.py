@@ -96,8 +96,11 @@ class Caller:
 
     def _ucrpc_upstream(self, has_keys: bool) -> Upstream:
         """Makes this channel the `fallback` of a server."""
-        if has_keys and not (self._settings.balance or "").startswith("c_"):
+        is_ring = (self._settings.balance or "").startswith("c_")
+        if has_keys and not is_ring:
             raise ValueError('route_by needs consistent hashing: give the channel balance="c_murmurhash"')
+        if is_ring and not has_keys:
+            raise ValueError('consistent hashing needs a key for each relayed call: give the server route_by="session"')
         return Upstream(self._reopen(), self._hooks)
 
     def _close(self, cancel: bool = False) -> None:

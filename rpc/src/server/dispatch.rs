@@ -325,7 +325,8 @@ impl Admitted<'_> {
             Some(server.latencies.as_ref().map_or_else(Instant::now, |latencies| latencies.begin(self.read)));
         let Some((context, _)) = input else { return true };
         ending.deadline = context.deadline();
-        if ending.called.declared().is_some_and(|method| method.server_streaming) {
+        // A relay declares no method, so only its caller says whether there is a stream.
+        if ending.called.declared().map_or_else(|| context.stream().is_some(), |method| method.server_streaming) {
             ending.time_first_message(self.server, context);
         }
         if !is_observed {

@@ -112,7 +112,7 @@ pub struct MethodLatency {
     pub total: Duration,
     /// How long each took, from the start of its handler to its result.
     pub durations: Histogram,
-    /// For a method that is declared to return a stream: how long each call took from the start of its handler to its first message. A
+    /// For a method that returns a typed stream: how long each call took from the start of its handler to its first message. A
     /// stream counts here as soon as it has that message, so this includes streams that are still open.
     pub first_messages: Histogram,
 }
