@@ -106,8 +106,11 @@ pub(crate) struct Prepared<Req, Resp> {
 }
 
 impl<Req, T> Prepared<Req, Streaming<T>> {
+    /// `None` leaves the limit to the channel.
     pub(crate) fn idle_timeout(mut self, timeout: Option<Duration>) -> Self {
-        self.call = self.call.idle_timeout(timeout);
+        if timeout.is_some() {
+            self.call = self.call.idle_timeout(timeout);
+        }
         self
     }
 }

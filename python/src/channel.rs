@@ -64,6 +64,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     };
     let mut builder = to_servers(&settings.addresses)?
         .timeout(settings.timeout.map(to_duration).transpose()?)
+        .idle_timeout(settings.idle_timeout.map(to_duration).transpose()?)
         .transport(batches::connection_config())
         .retry(retry)
         .wait_policy(wait_policy()?)
@@ -102,8 +103,6 @@ pub(crate) struct Channel {
     scope: CancelScope,
     /// The server of calls whose statistics name none, which are those outside a cluster.
     address: Option<Arc<str>>,
-    /// For streams that have none of their own.
-    idle_timeout: Option<Duration>,
 }
 
 impl Channel {
@@ -124,14 +123,13 @@ impl Channel {
 impl Channel {
     #[new]
     fn new(py: Python<'_>, settings: Settings, scope: &CancelScope) -> PyResult<Self> {
-        let idle_timeout = settings.idle_timeout.map(to_duration).transpose()?;
         let mut builder = configure(&settings)?;
         if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
             builder = builder.on(large);
         }
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
         let address = settings.addresses.first().map(|address| address.as_str().into());
-        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address, idle_timeout })
+        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address })
     }
 
     /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which
@@ -223,7 +221,7 @@ impl Channel {
         type Many = Streaming<Item>;
         // A chunked transfer sets `is_both`. Its caller waits for one result, however long the handler works.
         let own = options.as_ref().and_then(|options| options.idle_timeout).map(to_duration).transpose()?;
-        let idle_timeout = own.or(self.idle_timeout).filter(|_| !is_both);
+        let idle_timeout = if is_both { Some(Duration::MAX) } else { own };
         let watch = self.scope.watch();
         let split =
             |messages: Many| (messages.response().cloned().unwrap_or_default(), Receiver::watched(messages, watch));

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import pickle
 import threading
+import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -128,6 +129,38 @@ def test_a_caller_that_leaves_cancels_the_worker() -> None:
         assert next(names) == "worker"
         del names
         assert worker.has_left.wait(PATIENCE)
+
+
+def test_a_gateways_idle_timeout_covers_a_worker_that_never_opens_its_stream() -> None:
+    class Hung(Worker):
+        def names(self) -> Iterator[str]:
+            self.has_left.wait()
+            return iter([])
+
+    with (
+        serve(worker := Hung()) as server,
+        ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(server.address, timeout=None, idle_timeout=0.1)) as gateway,
+    ):
+        try:
+            with pytest.raises(ucrpc.DeadlineExceeded, match="behind a relay"):
+                next(proxy(gateway.address).names())
+        finally:
+            worker.has_left.set()
+
+
+def test_a_gateways_idle_timeout_spares_a_call_in_pieces() -> None:
+    class Slow(Worker):
+        def negate(self, state: dict[str, np.ndarray]) -> dict[str, np.ndarray]:
+            time.sleep(0.3)
+            return {"count": np.array([len(state)])}
+
+    # So many arrays travel in pieces.
+    state = dict.fromkeys(map(str, range(10_001)), np.zeros(1))
+    with (
+        serve(Slow()) as server,
+        ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(server.address, timeout=PATIENCE, idle_timeout=0.01)) as gateway,
+    ):
+        assert proxy(gateway.address).negate(state)["count"] == len(state)
 
 
 def test_a_relay_serves_while_its_process_holds_the_gil() -> None:

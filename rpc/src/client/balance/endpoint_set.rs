@@ -327,7 +327,7 @@ impl EndpointSet {
 
 /// The error of a call that has chosen a server which its channel does not have.
 pub(super) fn not_listed() -> Status {
-    Status::new(Code::ENODATA, "the channel has no server with the call's address: `Channel::health` lists its servers")
+    Status::new(Code::ENODATA, "the channel has no server with the call's address: choose one that it lists")
 }
 
 /// What a call finds in a cluster without an open server. `down` says why none is about to open.

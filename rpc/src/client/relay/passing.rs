@@ -21,6 +21,9 @@ use crate::streaming::{ByteStream, Piped, ServedStream, StreamConfig, relayed};
 use crate::wire::{MessageBuf, StreamKind};
 use crate::{Status, Streaming};
 
+/// The suffix of the method with which Python sends one large request, or gets one large response, as a stream.
+const PIECES: &str = ":pieces";
+
 /// The call to the worker, and the caller's stream.
 pub(super) enum Passing {
     Unary(ChannelCall),
@@ -46,8 +49,8 @@ pub(super) fn start(channel: Channel, mut call: RawCall, context: &mut CallConte
         return Ok(Passing::Bytes(OpenStream::start(channel, call, opens), Box::new(accepted)));
     }
 
-    if kind.is_none() {
-        // The call may be an upload, which has no replies to wait for.
+    if kind.is_none() || call.method.method.ends_with(PIECES) {
+        // The call may be an upload, which has no replies to wait for. A call in pieces has none until its handler has ended.
         call.options.idle_timeout = Some(std::time::Duration::MAX);
     }
     let served = Box::new(ServedStream::accept::<RawMessage>(context)?);
