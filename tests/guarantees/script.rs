@@ -10,13 +10,13 @@ use testkit::echo::{EchoClient, EchoRequest};
 use tokio::sync::oneshot;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::transport::spawn_local;
-use ucrpc::{MemoryRegion, Status};
+use ucrpc::{Channel, MemoryRegion, Status};
 
 use crate::clock;
 use crate::history::{Call, FOR_EVER, Harm, Log, SLACK};
 use crate::order::{Carrier, Order, content, sleep};
 use crate::service::{NUMBER, ORDER};
-use crate::settings::{Act, one_in, time};
+use crate::settings::{Act, RelayAt, one_in, time};
 use crate::typed;
 use crate::world::{AMPLE, GRACE, World};
 
@@ -40,6 +40,8 @@ struct Writer {
 pub(crate) struct Script {
     world: Rc<World>,
     client: EchoClient,
+    /// The channel that crosses the network. It is the client's own, or a relay's.
+    channel: Channel,
     pub(crate) region: MemoryRegion,
     /// Dropping one cancels its call.
     cancels: RefCell<Vec<oneshot::Sender<()>>>,
@@ -66,9 +68,18 @@ async fn within<T>(time: Duration, future: impl Future<Output = T>) -> Option<T>
 }
 
 impl Script {
-    pub(crate) fn new(world: Rc<World>, client: EchoClient) -> Rc<Self> {
+    pub(crate) fn new(world: Rc<World>, channel: Channel) -> Rc<Self> {
+        let client = world.client(channel.clone());
         let region = MemoryRegion::new(REGION).unwrap();
-        Rc::new(Self { world, client, region, cancels: RefCell::default(), follows: None.into(), tasks: 0.into() })
+        Rc::new(Self {
+            world,
+            client,
+            channel,
+            region,
+            cancels: RefCell::default(),
+            follows: None.into(),
+            tasks: 0.into(),
+        })
     }
 
     pub(crate) fn spawn(self: &Rc<Self>, task: impl Future<Output = ()> + 'static) {
@@ -85,7 +96,9 @@ impl Script {
     fn begin(&self, is_stream: bool, is_repeatable: bool) -> (usize, Duration) {
         let is_hasty = self.world.settings.has_short_timeouts && !is_stream && one_in(4);
         let during = clock::now()..FOR_EVER;
-        let follows = self.follows.get();
+        // A relay keeps no order between a stream's messages and later calls, and repeats no call that may have run.
+        let follows = self.follows.get().filter(|_| self.world.settings.relay.is_none());
+        let is_repeatable = is_repeatable && self.world.settings.relay != Some(RelayAt::Client);
         let calls = &mut self.world.witness.history().calls;
         calls.push(Call { during, is_stream, is_repeatable, is_hasty, refusals: 0, end: None, follows });
         (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
@@ -356,7 +369,7 @@ impl Script {
     }
 
     fn renew_token(&self, delay: Duration) {
-        self.client.caller().set_credentials(self.world.witness.next_token(delay));
+        self.channel.set_credentials(self.world.witness.next_token(delay));
         self.world.witness.history().note(Harm::Token, Duration::ZERO);
     }
 

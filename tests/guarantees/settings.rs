@@ -49,6 +49,15 @@ pub(crate) enum Act {
     Idle,
 }
 
+/// Where a relay stands between the script's channel and the handlers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RelayAt {
+    /// The faults hit the relay's channel and its workers.
+    Client,
+    /// The faults hit the relay's server and its callers.
+    Server,
+}
+
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) acts: Vec<Act>,
@@ -70,6 +79,7 @@ pub(crate) struct Settings {
     pub(crate) has_short_timeouts: bool,
     pub(crate) has_short_send_queue: bool,
     pub(crate) flows: usize,
+    pub(crate) relay: Option<RelayAt>,
 }
 
 pub(crate) fn one_in(count: u8) -> bool {
@@ -121,6 +131,7 @@ impl Settings {
             has_short_timeouts: fastrand::bool(),
             has_short_send_queue: fastrand::bool(),
             flows: fastrand::usize(..4),
+            relay: one_in(4).then(|| if is_concurrent || fastrand::bool() { RelayAt::Client } else { RelayAt::Server }),
             acts,
         }
     }

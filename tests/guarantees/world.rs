@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use testkit::echo::{EchoClient, EchoRequest, EchoServer};
 use ucrpc::transport::{ConnectionConfig, ListenConfig, PoolConfig, spawn_local};
-use ucrpc::{Backoff, BudgetConfig, Channel, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server};
+use ucrpc::{
+    Backoff, BudgetConfig, Channel, DispatcherConfig, LocalDispatcher, Relay, RetryOn, RetryPolicy, Server,
+    ServerBuilder,
+};
 
 use crate::clock;
 use crate::history::{FOR_EVER, Harm, SLACK};
 use crate::network::Network;
 use crate::script::{REGION, Script};
 use crate::service::{Handler, Refuser, Witness};
-use crate::settings::{Act, Settings};
+use crate::settings::{Act, RelayAt, Settings};
 
 /// A timeout that only a fault lets a call reach.
 pub(crate) const AMPLE: Duration = Duration::from_secs(40);
@@ -31,6 +34,8 @@ pub(crate) struct World {
     /// The servers get no turn before this time.
     pub(crate) paused_until: Cell<Duration>,
     server: RefCell<Option<Server>>,
+    /// With a relay, the server that no fault hits.
+    sheltered: RefCell<Option<Server>>,
     /// The servers that are stopping.
     stopping: Rc<Cell<usize>>,
     clients: LocalDispatcher,
@@ -55,7 +60,7 @@ pub(crate) fn simulate(seed: u64) {
         world.witness.history().note(Harm::Break, FOR_EVER);
     }
 
-    let script = Script::new(world.clone(), world.client());
+    let script = Script::new(world.clone(), world.channel());
     std::mem::forget(script.clone());
     world.clients.enter(|| script.spawn(script.clone().run()));
     world.run(100 * AMPLE, || script.tasks.get() == 0);
@@ -68,8 +73,9 @@ pub(crate) fn simulate(seed: u64) {
     assert_eq!(Arc::strong_count(&world.witness.held), 1, "guarantee 5: attachments or handlers are left");
     assert!(script.region.try_alloc(REGION).is_ok(), "guarantee 5: a buffer of `receive_into` has not returned");
     assert_eq!(ucrpc::raw::__private::file_bytes_held(), 0, "guarantee 5: blocks of files are left");
-    let stats = world.server.borrow().as_ref().map(Server::stats).unwrap();
-    assert_eq!((stats.running, stats.running_bytes), (0, 0), "guarantee 5: the server still counts calls");
+    for stats in world.server.borrow().iter().chain(&*world.sheltered.borrow()).map(Server::stats) {
+        assert_eq!((stats.running, stats.running_bytes), (0, 0), "guarantee 5: a server still counts calls");
+    }
 }
 
 impl World {
@@ -81,8 +87,8 @@ impl World {
         let pool = if settings.has_small_quota { pool.receive_quota(SMALL_QUOTA) } else { pool };
         let [clients, servers] =
             [config.clone(), config.pool(pool)].map(|config| LocalDispatcher::new(config).unwrap());
-        let (witness, network, paused_until, server, stopping) = Default::default();
-        Self { settings, witness, network, paused_until, server, stopping, clients, servers }
+        let (witness, network, paused_until, server, sheltered, stopping) = Default::default();
+        Self { settings, witness, network, paused_until, server, sheltered, stopping, clients, servers }
     }
 
     fn connection(&self) -> ConnectionConfig {
@@ -90,7 +96,8 @@ impl World {
         if self.settings.has_short_send_queue { config.send_queue_bytes(64 << 10) } else { config }
     }
 
-    fn client(&self) -> EchoClient {
+    /// The channel whose connections cross the network.
+    fn channel(&self) -> Channel {
         let settings = &self.settings;
         let mut policy = RetryPolicy::default();
         policy.backoff = Backoff { first: settings.first_backoff, max: Duration::from_secs(1), jitter: 0.5 };
@@ -100,14 +107,34 @@ impl World {
         let mut channel = Channel::builder(format!("{scheme}://127.0.0.1:{}", self.network.borrow().port()));
         channel = channel.on(self.clients.handle()).transport(self.connection()).retry(policy).timeout(AMPLE);
         channel = settings.outage_timeout.into_iter().fold(channel, |channel, time| channel.outage_timeout(time));
-        EchoClient::new(channel.budget(BudgetConfig { per_call: 1.0, burst: 1000 }).connect_lazy().unwrap())
+        channel.budget(BudgetConfig { per_call: 1.0, burst: 1000 }).connect_lazy().unwrap()
+    }
+
+    /// The client with which the script reaches the servers of `channel`.
+    pub(crate) fn client(&self, channel: Channel) -> EchoClient {
+        if self.settings.relay != Some(RelayAt::Client) {
+            return EchoClient::new(channel);
+        }
+        EchoClient::new(self.shelter(&self.clients, Server::builder().fallback(Relay::new(channel))))
+    }
+
+    /// Returns a channel to the sheltered server, which the first call starts.
+    fn shelter(&self, on: &LocalDispatcher, server: ServerBuilder) -> Channel {
+        let mut sheltered = self.sheltered.borrow_mut();
+        let server =
+            sheltered.get_or_insert_with(|| server.on(on.handle()).listen("tcp://127.0.0.1:0").start().unwrap());
+        Channel::builder(server.address()).on(on.handle()).timeout(AMPLE).connect_lazy().unwrap()
     }
 
     /// Starts a server, stops the former one, and returns the new port.
     pub(crate) fn restart(self: &Rc<Self>, is_graceful: bool) -> u16 {
         let settings = &self.settings;
         let on = self.servers.handle();
-        let mut server = Server::builder().on(on.clone()).service(EchoServer::new(Handler(self.witness.clone(), on)));
+        let mut server =
+            Server::builder().on(on.clone()).service(EchoServer::new(Handler(self.witness.clone(), on.clone())));
+        if settings.relay == Some(RelayAt::Server) {
+            server = Server::builder().on(on).fallback(Relay::new(self.shelter(&self.servers, server)));
+        }
         server =
             server.concurrent(settings.is_concurrent).transport(ListenConfig::default().connection(self.connection()));
         server = settings.max_age.into_iter().fold(server, |server, age| server.max_connection_age(age));
