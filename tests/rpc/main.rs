@@ -71,7 +71,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[around::TIMERS, streaming::TIMERS, windows::GENERATED], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
     (&[files::SHARES], |at| ["tcp", "shm"].contains(&at.name)),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
-    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, relay::OVER_HTTP, loans::OVER_TLS], |at| {
+    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, relay::http::CASES, loans::OVER_TLS], |at| {
         at.name == "tcp"
     }),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.

@@ -20,7 +20,7 @@ use ucrpc::raw::{
     wire::{Limits, MessageBuf, StreamSettings},
 };
 use ucrpc::transport::{Address, spawn_local};
-use ucrpc::{CallContext, Channel, Code, Server, Service, Status, Streaming};
+use ucrpc::{CallContext, Channel, Code, Relay, Server, Service, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
 use crate::hostile::{connect, prpc, read_frame};
@@ -365,11 +365,13 @@ fn open(server: &Server, method_name: &str, request: &EchoRequest) -> (TcpStream
 
 /// brpc has no status for the end of a stream, but it distinguishes a close from a reset.
 fn a_brpc_client_learns_whether_a_list_is_complete(bed: &Bed) {
-    let server = bed.serve(Server::builder().service(EchoServer::new(Entries)));
-    for (entries, fail_with) in [(3, 0), (0, 0), (3, 1)] {
+    let worker = bed.serve(Server::builder().service(EchoServer::new(Entries)));
+    let gateway = bed.serve(Server::builder().fallback(Relay::new(bed.channel(&worker).connect_lazy().unwrap())));
+    let cases = |server| [(server, 3, 0), (server, 0, 0), (server, 3, 1)];
+    for (server, entries, fail_with) in [&worker, &gateway].into_iter().flat_map(cases) {
         let asked = Instant::now();
         let (mut stream, here) =
-            open(&server, "List", &EchoRequest { sleep_ms: entries, fail_with, ..EchoRequest::default() });
+            open(server, "List", &EchoRequest { sleep_ms: entries, fail_with, ..EchoRequest::default() });
         for _ in 0..entries {
             assert_eq!(
                 read_frame(&mut stream).unwrap(),
@@ -397,11 +399,20 @@ fn a_brpc_client_learns_whether_a_list_is_complete(bed: &Bed) {
     }
 }
 
+/// Like [`listen`], but the channel may lead through a relay, whose server is the last result.
+fn listen_behind(bed: &Bed, is_relayed: bool) -> (TcpListener, Channel, Option<Server>) {
+    let (listener, channel) = listen(bed);
+    let gateway = is_relayed.then(|| bed.serve(Server::builder().fallback(Relay::new(channel.clone()))));
+    (listener, gateway.as_ref().map_or(channel, |gateway| bed.channel(gateway).connect_lazy().unwrap()), gateway)
+}
+
 /// A connection that breaks is an error, and so is a reset. Only a close is a regular end.
 fn a_list_from_a_brpc_server_ends_as_its_stream_does(bed: &Bed) {
     let reset = frame(StreamFrameKind::Rst, 1, None, b"");
-    for (end, code) in [(bytes(SERVER_CLOSE), None), (reset, Some(Code::ECONNRESET)), (vec![], Some(Code::EEOF))] {
-        let (listener, channel) = listen(bed);
+    let ends = [(bytes(SERVER_CLOSE), None), (reset, Some(Code::ECONNRESET)), (vec![], Some(Code::EEOF))];
+    for (is_relayed, (end, code)) in ends.into_iter().flat_map(|end| [(false, end.clone()), (true, end)]) {
+        let code = code.map(|code| if is_relayed { Code::EAGAIN } else { code });
+        let (listener, channel, _gateway) = listen_behind(bed, is_relayed);
         let serving = std::thread::spawn(move || {
             let mut stream = accept(&listener, &accepts_first_call());
             for _ in 0..10 {
@@ -422,8 +433,9 @@ fn a_list_from_a_brpc_server_ends_as_its_stream_does(bed: &Bed) {
 }
 
 fn requests_to_a_brpc_server_end_with_a_close_or_a_reset(bed: &Bed) {
-    for failure in [None, Some(Status::from(Code::EIO))] {
-        let (listener, channel) = listen(bed);
+    for (is_relayed, fails) in [(false, false), (false, true), (true, false), (true, true)] {
+        let failure = fails.then(|| Status::from(Code::EIO));
+        let (listener, channel, _gateway) = listen_behind(bed, is_relayed);
         let end = match failure {
             None => frame(StreamFrameKind::Close, 156, Some(1), b""),
             Some(_) => frame(StreamFrameKind::Rst, 156, None, b""),

@@ -1,6 +1,7 @@
 //! Calls and typed streams through a relay.
 
 pub mod byte_streams;
+pub mod http;
 pub mod servers;
 mod worker;
 
@@ -11,16 +12,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use testkit::{calls::bytes_of, wait::eventually};
-use ucrpc::raw::call::{MethodName, RawMessage};
+use ucrpc::raw::call::RawMessage;
 use ucrpc::raw::client::RawCaller;
 use ucrpc::raw::service::{MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc::raw::wire::StreamKind;
-use ucrpc::{
-    Call, CallContext, Channel, Code, GrpcCode, Relay, RetryOn, RetryPolicy, Server, Service, Status, Streaming,
-};
-use ucrpc_http::{GrpcChannel, Http};
+use ucrpc::{CallContext, Channel, Code, GrpcCode, Relay, RetryOn, RetryPolicy, Server, Service, Status, Streaming};
 
-use self::worker::{BLOCK, Scene, Worker, call, raw};
+use self::worker::{BLOCK, Scene, call, raw};
 use crate::bed::{Bed, Case, cases};
 use crate::raw::{Plain, check_streams};
 
@@ -33,8 +31,6 @@ pub const CASES: &[Case] = cases![
     a_slow_reader_behind_a_relay_holds_back_only_its_worker,
     relays_that_point_at_each_other_end_the_call,
 ];
-
-pub const OVER_HTTP: &[Case] = cases![a_relay_serves_grpc_or_says_why_not];
 
 type Messages = Streaming<RawMessage>;
 
@@ -186,34 +182,4 @@ fn relays_that_point_at_each_other_end_the_call(bed: &Bed) {
         assert!(status.kind() == GrpcCode::FailedPrecondition && status.message().contains("8 relays"), "{status}");
     }
     assert_eq!(first.stats().started + second.stats().started, 9 + 9 + 1);
-}
-
-fn a_relay_serves_grpc_or_says_why_not(bed: &Bed) {
-    let worker = bed.serve(Server::builder().service(Plain).fallback(Worker::default()));
-    let workers = bed.channel(&worker).connect_lazy().unwrap();
-    let declared = Relay::of(workers.clone(), Plain.descriptor(), None);
-    let http = || Http::new().grpc(true);
-    let gateway = bed.serve(Server::builder().service(declared).fallback(Relay::new(workers.clone())).protocol(http()));
-
-    workers.block_on(async {
-        let grpc = GrpcChannel::connect(gateway.address()).await.unwrap();
-        let name = MethodName::from_static;
-        let echo = Call::<_, _, RawMessage>::new(grpc.clone(), name("test.Worker", "Echo"), raw("hi"));
-        let response = echo.metadata("authorization", "Bearer secret").request_id("r1").await.unwrap();
-        assert_eq!((&response.message, response.metadata().get("authorization")), (&raw("hi"), None));
-        assert_eq!(response.metadata().get("ids"), Some(r#"Some("r1") None"#));
-
-        let letters = || Streaming::iter([Ok(raw("a")), Ok(raw("b"))]);
-        let joined = Call::<_, _, RawMessage>::new(grpc.clone(), name("raw.Plain", "Join"), letters()).await;
-        assert_eq!(joined.unwrap().message, raw("ab"));
-        let chat = Call::<_, _, Messages>::new(grpc.clone(), name("raw.Plain", "Chat"), letters()).await.unwrap();
-        assert_eq!(chat.try_collect::<Vec<_>>().await.unwrap(), [raw("a"), raw("b")]);
-        let mut fail = Call::<_, _, Messages>::new(grpc.clone(), name("raw.Plain", "Fail"), raw("a")).await.unwrap();
-        assert_eq!(fail.next().await.unwrap().unwrap(), raw("a"));
-        assert_eq!(fail.next().await.unwrap().unwrap_err().code(), Code::EIO);
-
-        let undeclared = Call::<_, _, Messages>::new(grpc, name("test.Worker", "Token"), raw(""));
-        let status = async { undeclared.await?.try_collect::<Vec<_>>().await }.await.unwrap_err();
-        assert!(status.kind() == GrpcCode::Unimplemented && status.message().contains("Relay::of"), "{status}");
-    });
 }

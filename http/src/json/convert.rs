@@ -57,9 +57,11 @@ impl Schemas {
 
     /// The error says why the method has no schema.
     pub(super) fn converter(self: &Arc<Self>, call: &NewCall, dialect: Dialect) -> Result<Converter, String> {
-        let name = call.service().descriptor().name;
-        let found = self.pool(call.service())?.get_service_by_name(name).zip(call.descriptor());
-        let method = found.and_then(|(service, method)| service.methods().find(|one| one.name() == method.name));
+        let undeclared =
+            "JSON needs the schema of a method that this server does not declare: give a relay one with `Relay::of`";
+        let (name, declared) = (call.service().descriptor().name, call.descriptor().ok_or(undeclared)?);
+        let found = self.pool(call.service())?.get_service_by_name(name);
+        let method = found.and_then(|service| service.methods().find(|one| one.name() == declared.name));
         Ok(Converter { method: method.ok_or_else(|| missing(name))?, dialect, schemas: self.clone() })
     }
 }

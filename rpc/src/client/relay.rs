@@ -129,7 +129,8 @@ impl Channel {
     /// - **The call is repeated** only if it certainly did not run, unless you make it [`repeatable`](Call::repeatable).
     /// - **A unary call without a deadline** gets the channel's timeout.
     /// - **A slow reader** holds back its own worker. The relay keeps one window of messages for it.
-    /// - **On a stream of bytes**, [`finish`](crate::streaming::ByteStream::finish) reports what the far end has received.
+    /// - **On a stream of bytes**, [`finish`](crate::streaming::ByteStream::finish) reports what the far end has received. A later
+    ///   call may overtake the stream's messages.
     /// - **Compression, checksums and limits** such as `max_message` apply to each hop alone.
     ///
     /// # Errors
@@ -205,8 +206,7 @@ fn admit(context: &CallContext, onward: &mut Metadata) -> Result<(), Status> {
         let text = format!("the call has passed {MAX_HOPS} relays: check whether they point at each other");
         return Err(Status::failed_precondition(text));
     }
-    let hops = usize::from(hops);
-    Ok(onward.insert(HOPS, &"12345678"[hops..=hops])?)
+    Ok(onward.insert(HOPS, (hops + 1).to_string())?)
 }
 
 /// The call starts at once, so the calls of a connection reach the channel in their order.

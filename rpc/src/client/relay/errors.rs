@@ -14,8 +14,9 @@ struct AtWorker(#[source] Status);
 pub(super) fn for_caller(status: Status) -> Status {
     let is_answer = matches!(status.origin(), Origin::Server | Origin::Handler);
     let is_unavailable = status.origin() == Origin::Connection || status.kind() == GrpcCode::Unavailable;
-    if is_answer && !is_unavailable && status.kind() != GrpcCode::Internal {
-        // The worker has not failed, so the log needs no line.
+    let is_relay_refused = status.origin() == Origin::Server && status.code() == Code::ERPCAUTH;
+    if is_answer && !is_unavailable && !is_relay_refused && status.kind() != GrpcCode::Internal {
+        // Neither the worker nor the relay has failed, so the log needs no line.
         return status;
     }
 
