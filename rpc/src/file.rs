@@ -18,7 +18,7 @@ mod target;
 use std::fs::File;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -50,14 +50,18 @@ pub(crate) mod blocking {
     pub use super::duplicate::duplicate_unlocked;
     pub use super::replace::Refusal;
     pub use super::target::{CallCheck, checked_by, open_range_now, replace_now, target_of_duplicate};
-    pub use super::{open_now, range_of, snapshot};
+    pub use super::{open_cached, open_now, range_of, run_near, snapshot};
 }
 
 /// The longest attachment that brpc's protocol can describe.
 const LONGEST: u64 = i32::MAX as u64;
 
-/// The longest time for which [`snapshot`] holds up an event loop. A disk with platters needs about 10 ms for a seek, and this long for 32 MiB.
+/// The time for which [`snapshot`] holds up an event loop. A disk with platters needs about 10 ms for a seek, and this long for 32 MiB.
 const LOOP_WAIT: Duration = Duration::from_millis(200);
+
+/// The same for a block of a file that is in use. The next write to any of its blocks would fail a late read, so only a disk that hangs is
+/// given up.
+const STORE_WAIT: Duration = Duration::from_secs(3);
 
 /// Bytes of a file that are still to be read.
 ///
@@ -67,13 +71,14 @@ const LOOP_WAIT: Duration = Duration::from_millis(200);
 /// | one block in a request, or in a stream's message | [`range.read().await?`](Self::read), which is an attachment |
 /// | any length, in either direction | [`range.into_stream()`](Self::into_stream) |
 ///
-/// A cached range of up to 256 KiB is read at once. Up to 16 threads for each disk read the others, so no dispatcher waits for a disk, and no
+/// A cached range of up to 256 KiB is read at once. Each disk has threads that read the others, so no dispatcher waits for a disk, and no
 /// runtime is needed. The bytes go into ucrpc's own buffers, which are registered for RDMA once. A read neither uses nor moves the file's
 /// position, so calls can share one `Arc<File>`.
 ///
 /// A stream, or a range without an end, is what the file had at one moment or an error, unless you [allow changes](Self::allow_changes). It is
-/// read twice if the file's time of modification might hide a write: on tmpfs, and until 3 s after a write or until that is on the disk. A new
-/// file that is renamed over the path changes nothing. One block with an end is read as `pread` would, whatever is written meanwhile.
+/// read twice if the file's time of modification might hide a write: on tmpfs, until 3 s after a write or until that is on the disk, and if the
+/// file's status changes meanwhile. A new file that is renamed over the path changes nothing. One block with an end is read as `pread` would,
+/// whatever is written meanwhile.
 ///
 /// # Examples
 ///
@@ -210,7 +215,7 @@ impl FileRange {
         {
             return Job::done(span);
         }
-        self.on_thread(move |this| {
+        self.on_thread(self.disk, move |this| {
             let span = this.find_now(!this.allows_changes)?;
             Ok(if has_parts(&span) { span.trusting(&this.file) } else { span })
         })
@@ -228,12 +233,12 @@ impl FileRange {
 
     /// Runs [`Span::read_part`].
     pub(crate) fn read_part(&self, part: Span) -> Job<Bytes> {
-        self.on_thread(move |this| part.read_part(&this.file))
+        self.on_thread(self.disk, move |this| part.read_part(&this.file))
     }
 
     /// Runs [`Span::confirm`].
     pub(crate) fn confirm(&self, span: Span) -> Job<Option<Span>> {
-        self.on_thread(move |this| span.confirm(&this.file))
+        self.on_thread(self.disk, move |this| span.confirm(&this.file))
     }
 
     /// Without a `span`, this reads the whole range, whose file may change.
@@ -246,12 +251,20 @@ impl FileRange {
         {
             return Job::done(block);
         }
-        self.on_thread(move |this| span(this)?.read(&this.file))
+        self.on_thread(self.queue_for(len), move |this| span(this)?.read(&this.file))
     }
 
-    fn on_thread<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static) -> Job<T> {
+    fn queue_for(&self, len: u64) -> Disk {
+        if len <= READ_AT_ONCE { self.disk.for_short_reads() } else { self.disk }
+    }
+
+    fn on_thread<T: Send + 'static>(
+        &self,
+        queue: Disk,
+        work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
+    ) -> Job<T> {
         let this = self.clone();
-        Job::run(self.disk, move |_| {
+        Job::run(queue, move |_| {
             this.disk.learn(&this.file);
             work(&this)
         })
@@ -269,6 +282,19 @@ pub fn open_now(path: &Path) -> Result<File, Refusal> {
     Ok(file)
 }
 
+/// Opens `path` for reading if that cannot wait for a disk.
+pub fn open_cached(path: &Path) -> Option<File> {
+    open::open_at_once(path).ok().map(|(file, _)| file)
+}
+
+/// Runs `work` on a thread of the disk that probably has `path`.
+pub fn run_near<T: Send + 'static>(
+    path: PathBuf,
+    work: impl FnOnce(PathBuf) -> T + Send + 'static,
+) -> impl Future<Output = Result<T, Status>> {
+    Job::run(Disk::near(&path), move |_| Ok(work(path)))
+}
+
 /// As [`FileRange::new`], but this may block.
 pub fn range_of(file: SharedFile, range: impl RangeBounds<u64>) -> FileRange {
     let disk = Disk::of(&file);
@@ -279,8 +305,8 @@ pub fn range_of(file: SharedFile, range: impl RangeBounds<u64>) -> FileRange {
 /// Reads a range as its file has it now. With a `peer`, the range must fit into a response to that.
 ///
 /// This thread reads a cached range of any length. If the program goes on before it awaits the result, as the tasks of an event loop do, set
-/// `goes_on`. This then waits for the read, but only for 200 ms, and not at all for a disk that has ended no job since such a wait. A read that
-/// ends later fails if the file may have been written meanwhile.
+/// `goes_on`. This then waits for the read, but only for 200 ms, or for 3 s if it is a block of a file in use. Earlier waits count against that
+/// until the disk ends a job. A read that ends later fails if the file may have been written meanwhile.
 pub fn snapshot(
     range: &FileRange,
     peer: Option<&Peer>,
@@ -303,20 +329,22 @@ pub fn snapshot(
 
 /// Returns the job, which also tells whether the file is unchanged after the read, and true if it `waits` for that in vain.
 fn read_before_return(range: &FileRange, span: &Span, waits: bool) -> (Job<(Bytes, bool)>, bool) {
-    let is_hopeless = waits && range.disk.is_stalled() && span.is_past_tick();
+    let patience = if range.end.is_some() && span.is_in_use() { STORE_WAIT } else { LOOP_WAIT };
+    // The disk of a file that has just been written works, whatever holds up its other jobs.
+    let least = if span.is_past_tick() { Duration::ZERO } else { LOOP_WAIT };
+    let queue = range.queue_for(span.len());
+    let wait = patience.saturating_sub(queue.stall()).max(least);
     let (ends, end) = mpsc::channel();
     let own = span.clone();
-    let reading = range.on_thread(move |this| {
+    let reading = range.on_thread(queue, move |this| {
         let result = own.clone().read(&this.file).map(|block| (block, waits && own.is_current(&this.file)));
         _ = ends.send(());
         result
     });
-    if !is_hopeless {
-        if !waits || end.recv_timeout(LOOP_WAIT).is_ok() {
-            return (reading, false);
-        }
-        range.disk.note_stall();
+    if !waits || end.recv_timeout(wait).is_ok() {
+        return (reading, false);
     }
+    queue.note_stall(wait);
     (if span.notices_own_writes() { reading } else { Job::done(Err(overtaken())) }, true)
 }
 

@@ -52,6 +52,8 @@ pub const SHARES: &[Case] = cases![
     a_file_that_nobody_writes_is_read_once,
     an_empty_file_is_confirmed_to_a_caller_that_asks,
     a_snapshot_that_a_write_has_overtaken_fails,
+    a_store_on_a_slow_disk_may_write_other_ranges,
+    the_close_error_of_a_duplicate_fails_a_write,
     arrows_batches_are_no_file,
     a_lock_that_is_taken_during_a_write_stays
 ];

@@ -6,9 +6,9 @@ use std::fs::File;
 use std::hash::{BuildHasher, Hash};
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use rustc_hash::FxBuildHasher;
 use tokio::sync::oneshot;
@@ -21,7 +21,7 @@ use crate::Status;
 const THREADS: usize = 16;
 
 /// When a process has used this many devices, the next one ends the threads of those that are idle.
-const DEVICES: usize = 16;
+const DEVICES: usize = 32;
 
 /// The number of locks over which the names of a device are spread.
 const NAME_LOCKS: usize = 64;
@@ -46,8 +46,8 @@ struct Device {
     disk: Disk,
     kind: OnceLock<DiskKind>,
     threads: BlockingPool,
-    /// Someone has given up waiting for a job, and none has ended since.
-    is_stalled: AtomicBool,
+    /// For how long callers have waited in vain since the last job ended.
+    stall: Mutex<Duration>,
     names: [Mutex<()>; NAME_LOCKS],
 }
 
@@ -65,6 +65,12 @@ impl Disk {
         Self(os::device_near(path))
     }
 
+    /// Stands for this disk with threads of their own, so that a short read does not wait behind downloads that are slow or hang.
+    pub(super) fn for_short_reads(self) -> Self {
+        // No device's number has this bit.
+        Self(self.0 | 1 << 63)
+    }
+
     fn device(self) -> Arc<Device> {
         let mut known = KNOWN.get().lock();
         if let Some(device) = known.iter().find(|device| device.disk == self) {
@@ -75,8 +81,8 @@ impl Disk {
         }
         let threads = BlockingPool::lasting("ucrpc-file", THREADS);
         let names = [const { Mutex::new(()) }; NAME_LOCKS];
-        let (kind, is_stalled) = Default::default();
-        known.push_mut(Arc::new(Device { disk: self, kind, threads, is_stalled, names })).clone()
+        let (kind, stall) = Default::default();
+        known.push_mut(Arc::new(Device { disk: self, kind, threads, stall, names })).clone()
     }
 
     /// What [`Self::learn`] has found. A simulation must see every job, and must not depend on the page cache.
@@ -93,13 +99,13 @@ impl Disk {
         }
     }
 
-    /// Returns true from [`Self::note_stall`] until the next job of this disk ends.
-    pub(super) fn is_stalled(self) -> bool {
-        self.device().is_stalled.load(Relaxed)
+    /// The sum of the times of [`Self::note_stall`] since the last job of this disk ended.
+    pub(super) fn stall(self) -> Duration {
+        *self.device().stall.lock()
     }
 
-    pub(super) fn note_stall(self) {
-        self.device().is_stalled.store(true, Relaxed);
+    pub(super) fn note_stall(self, waited: Duration) {
+        *self.device().stall.lock() += waited;
     }
 
     /// Runs `work` while no other thread of the process does so for this `name`.
@@ -115,7 +121,7 @@ impl Disk {
         let busy = device.clone();
         let job = move || {
             work();
-            busy.is_stalled.store(false, Relaxed);
+            *busy.stall.lock() = Duration::ZERO;
         };
         if let Err(refused) = device.threads.spawn(job) {
             log!(error, error = %refused.error, "cannot start a thread for files");

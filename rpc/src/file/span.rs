@@ -3,6 +3,9 @@
 //! The size and the time of modification show most writes. They miss one that had begun before the reading, one to a mapped page that is
 //! dirty already, and one in the same tick of the file system's clock as the last. Unless all three can be ruled out, a second pass follows
 //! the first, after any write in progress has ended. If both find the same bytes, the file had those between the passes.
+//!
+//! A program can set the time of modification back, as `cp -p` does, but not the time of the last change of the file's status. A rename over
+//! the path also sets that one, so a new status time is no error, and only calls for the second pass.
 
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
@@ -10,7 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use twox_hash::XxHash3_64;
@@ -36,38 +39,59 @@ const COARSE_TICK: Duration = Duration::from_secs(3);
 /// Longer than a tick of a clock with fractions of a second, which has at most 10 ms.
 const FINE_TICK: Duration = Duration::from_millis(50);
 
-/// What tells one version of a file from the next. The time of the last change of its status would also count a rename over its path.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// A file that was written within this time is likely to be written again soon.
+const IN_USE: Duration = Duration::from_mins(1);
+
+/// What tells one version of a file from the next.
+#[derive(Debug, Clone, Copy)]
 struct Version {
     size: u64,
     modified: Option<SystemTime>,
-    has_fine_clock: bool,
+    status_changed: Option<SystemTime>,
+    links: u64,
     inode: u64,
 }
 
 impl Version {
     fn of(metadata: &Metadata) -> Self {
-        let (modified, has_fine_clock) = (metadata.modified().ok(), metadata.mtime_nsec() != 0);
-        Self { size: metadata.len(), modified, has_fine_clock, inode: metadata.ino() }
+        let since_epoch = Duration::new(metadata.ctime().max(0) as u64, metadata.ctime_nsec() as u32);
+        Self {
+            size: metadata.len(),
+            modified: metadata.modified().ok(),
+            status_changed: UNIX_EPOCH.checked_add(since_epoch),
+            links: metadata.nlink(),
+            inode: metadata.ino(),
+        }
     }
 
     fn now(file: &File) -> Result<Self, Status> {
         Ok(Self::of(&file.metadata().map_err(|error| failed("read", error))?))
     }
 
-    fn is_older_than(self, age: Duration) -> bool {
-        self.modified.is_some_and(|time| time.elapsed().is_ok_and(|elapsed| elapsed > age))
+    fn shows_write_since(self, first: Self) -> bool {
+        (self.size, self.modified, self.inode) != (first.size, first.modified, first.inode)
     }
 }
 
-/// How a reading notices that its file has changed.
+fn is_older(time: Option<SystemTime>, age: Duration) -> bool {
+    time.is_some_and(|time| time.elapsed().is_ok_and(|elapsed| elapsed > age))
+}
+
+/// Returns true if the clock that has set this time of a file would set another one now.
+fn is_past_tick(time: Option<SystemTime>) -> bool {
+    let is_fine = time.is_some_and(|time| time.duration_since(UNIX_EPOCH).is_ok_and(|it| it.subsec_nanos() != 0));
+    is_older(time, if is_fine { FINE_TICK } else { COARSE_TICK })
+}
+
+/// How a reading notices that its file has changed. The first pass adds the hashes of its blocks to the sum, in any order, and a second pass
+/// subtracts its own.
 #[derive(Debug, Clone)]
 enum Guard {
     /// The file may change.
     None,
-    /// By the file's [`Version`].
-    Version,
-    /// Also by a second pass. The first adds the hashes of its blocks to this sum, in any order, and the second subtracts its own.
+    /// By the file's [`Version`], unless its status changes.
+    Version(Arc<AtomicU64>),
+    /// Also by a second pass.
     Content(Arc<AtomicU64>),
 }
 
@@ -122,14 +146,18 @@ impl Span {
 
     /// Spares the reading its second pass if the file's version would show every write.
     pub(super) fn trusting(self, file: &File) -> Self {
-        let is_trusted = self.is_old_and_guarded() && os::time_shows_writes(file, &self.bytes);
-        if is_trusted { Self { guard: Guard::Version, ..self } } else { self }
+        match &self.guard {
+            Guard::Content(sum) if self.is_old_and_guarded() && os::time_shows_writes(file, &self.bytes) => {
+                Self { guard: Guard::Version(sum.clone()), ..self.clone() }
+            }
+            _ => self,
+        }
     }
 
     /// A simulation must not depend on the host's clock or page cache.
     fn is_old_and_guarded(&self) -> bool {
         matches!(self.guard, Guard::Content(_))
-            && self.version.is_some_and(|version| version.is_older_than(COARSE_TICK))
+            && self.version.is_some_and(|it| is_older(it.modified, COARSE_TICK) && is_past_tick(it.status_changed))
             && !is_simulated()
     }
 
@@ -148,7 +176,7 @@ impl Span {
     pub(super) fn read_part(&self, file: &File) -> Result<Bytes, Status> {
         let memory = self.fetch(file)?;
         self.check_version(file)?;
-        if let Guard::Content(sum) = &self.guard {
+        if let Guard::Version(sum) | Guard::Content(sum) = &self.guard {
             sum.fetch_add(self.hash(&memory), Relaxed);
         }
         Ok(Bytes::from_owner(Block(memory)))
@@ -157,8 +185,12 @@ impl Span {
     /// Takes one step to confirm the first pass, which must be complete. Returns the bytes that are left for the next step.
     pub(super) fn confirm(mut self, file: &File) -> Result<Option<Self>, Status> {
         match self.guard.clone() {
-            Guard::None => return Ok(None),
-            Guard::Version => {}
+            Guard::None => Ok(None),
+            Guard::Version(sum) => {
+                os::refresh_status(file);
+                let is_untouched = self.check_version(file)?;
+                Ok((!is_untouched).then_some(Self { guard: Guard::Content(sum), ..self }))
+            }
             Guard::Content(sum) => {
                 os::await_writes(file);
                 let mut step = self.split_to(REREAD.min(self.len()));
@@ -167,15 +199,15 @@ impl Span {
                     sum.fetch_sub(block.hash(&block.fetch(file)?), Relaxed);
                 }
                 if !self.bytes.is_empty() {
-                    return self.check_version(file).map(|()| Some(self));
+                    return self.check_version(file).map(|_| Some(self));
                 }
                 if sum.load(Relaxed) != 0 {
                     return self.check_version(file).and(Err(changed()));
                 }
+                os::refresh_status(file);
+                self.check_version(file).map(|_| None)
             }
         }
-        os::refresh_status(file);
-        self.check_version(file).map(|()| None)
     }
 
     /// As [`Self::read`], but returns `None` instead of waiting for a disk of this `kind`.
@@ -188,22 +220,28 @@ impl Span {
             (DiskKind::Local, Guard::None) => fetch()?,
             // This thread must not wait for a write in progress, so it reads only a file in which none has begun for a while.
             (DiskKind::Local, _) if self.is_old_and_guarded() => {
-                if self.len() == version.size && os::is_clean(file, &self.bytes) == Some(true) {
-                    fetch()?
-                } else if self.len() <= READ_AT_ONCE {
-                    fetch().filter(|first| fetch().is_some_and(|second| first[..] == second[..]))?
-                } else {
-                    return None;
+                match os::is_clean(file, &self.bytes) {
+                    Some(true) if self.len() == version.size => fetch()?,
+                    // A dirty page may belong to a write that has stalled.
+                    Some(true) | None if self.len() <= READ_AT_ONCE => {
+                        fetch().filter(|first| fetch().is_some_and(|second| first[..] == second[..]))?
+                    }
+                    _ => return None,
                 }
             }
             _ => return None,
         };
-        Some(self.check_version(file).map(|()| Bytes::from_owner(Block(memory))))
+        self.check_version(file).map(|is_untouched| is_untouched.then(|| Bytes::from_owner(Block(memory)))).transpose()
     }
 
-    /// Returns true if a write that begins now would set another time of modification. This never blocks.
+    /// Returns true if a write that begins now would set other times. This never blocks.
     pub(super) fn is_past_tick(&self) -> bool {
-        self.version.is_some_and(|it| it.is_older_than(if it.has_fine_clock { FINE_TICK } else { COARSE_TICK }))
+        self.version.is_some_and(|it| is_past_tick(it.modified) && is_past_tick(it.status_changed))
+    }
+
+    /// Returns true if the file has been written lately. This never blocks.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.version.is_some_and(|it| !is_older(it.modified, IN_USE))
     }
 
     /// Returns true if [`Self::is_current`] would notice any write that this process begins from now on. This never waits for a disk.
@@ -211,9 +249,10 @@ impl Span {
         self.is_past_tick() && self.version.is_some_and(|version| !os::may_write_by_mapping(version.inode))
     }
 
-    /// Returns true if the file still has the size and the time with which the reading began.
+    /// Returns true if the file still has the size and the times with which the reading began. The loss of a name explains a new status time.
     pub(super) fn is_current(&self, file: &File) -> bool {
-        Version::now(file).is_ok_and(|now| self.version == Some(now))
+        let (Some(first), Ok(now)) = (self.version, Version::now(file)) else { return false };
+        !now.shows_write_since(first) && (now.status_changed == first.status_changed || now.links < first.links)
     }
 
     fn fetch(&self, file: &File) -> Result<Memory, Status> {
@@ -236,12 +275,13 @@ impl Span {
     }
 
     /// A write sets the file's time before it changes a byte, so a block that passes this has no byte of a write that has set another time.
-    fn check_version(&self, file: &File) -> Result<(), Status> {
-        let Some(first) = self.version.filter(|_| !matches!(self.guard, Guard::None)) else { return Ok(()) };
+    /// Returns false if the file's status has changed, so that someone may have set the time back.
+    fn check_version(&self, file: &File) -> Result<bool, Status> {
+        let Some(first) = self.version.filter(|_| !matches!(self.guard, Guard::None)) else { return Ok(true) };
         match Version::now(file)? {
             now if now.size < first.size => Err(shrunk(first.size)),
-            now if now != first => Err(changed()),
-            _ => Ok(()),
+            now if now.shows_write_since(first) => Err(changed()),
+            now => Ok(now.status_changed == first.status_changed),
         }
     }
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, RwLock};
 use std::task::{Context, Poll, Waker};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use testkit::{
     block_on::block_on,
@@ -45,6 +45,11 @@ fn index(sleep_ms: u32) -> EchoRequest {
     EchoRequest { sleep_ms, ..EchoRequest::default() }
 }
 
+/// Lets the kernel's clock tick. Until then, a file whose status has changed is read twice whatever its time of modification is.
+fn pass_tick() {
+    std::thread::sleep(Duration::from_millis(60));
+}
+
 pub fn a_stream_is_one_version_of_its_file(bed: &Bed) {
     // No window lets the server read this far before the client does.
     let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, MIB).repeat(24));
@@ -53,7 +58,8 @@ pub fn a_stream_is_one_version_of_its_file(bed: &Bed) {
     let file = File::options().write(true).open(&path).unwrap();
     let download = |range: FileRange, change: &dyn Fn()| {
         // On an old kernel, two writes within one tick of its clock would have the same time.
-        file.set_modified(UNIX_EPOCH).unwrap();
+        file.set_modified(UNIX_EPOCH).and_then(|()| file.sync_all()).unwrap();
+        pass_tick();
         let (_server, client) = serve(bed, vec![range]);
         let mut blocks = client.list(index(0)).blocking().unwrap().with_attachments();
         let (_, first) = blocks.blocking_next().unwrap().unwrap();
@@ -67,6 +73,10 @@ pub fn a_stream_is_one_version_of_its_file(bed: &Bed) {
     assert!(download(whole().allow_changes(), &append).unwrap() == content);
     assert_fails(download(whole(), &append), GrpcCode::Aborted, "allow_changes");
     assert_fails(download(part(), &|| file.write_all_at(&content[..9], 0).unwrap()), GrpcCode::Aborted, "has changed");
+    let overwrite_and_set_time_back =
+        || file.write_all_at(&[!content[0]], 0).and_then(|()| file.set_modified(UNIX_EPOCH)).unwrap();
+    assert_fails(download(part(), &overwrite_and_set_time_back), GrpcCode::Aborted, "has changed");
+    file.write_all_at(&content[..1], 0).unwrap();
     let rename = || fs::write(&other, "new").and_then(|()| fs::rename(&other, &path)).unwrap();
     assert!(download(part(), &rename).unwrap() == content);
 }
@@ -87,6 +97,7 @@ pub fn a_write_that_sets_no_time_fails_a_reading(bed: &Bed) {
         let hidden = move || mapping.lock().unwrap().chunks_mut(MIB / 2).for_each(|it| it[0] = it[0].wrapping_add(1));
         hidden();
         file.set_modified(time).unwrap();
+        pass_tick();
         system::watch(folder.path(), move |step, _| (step == Step::Read).then(&hidden).and(None));
         assert_fails(client.list(index(0)).blocking().and_then(joined), GrpcCode::Aborted, "has changed");
         assert_fails(client.echo(index(0)).blocking(), GrpcCode::Aborted, "has changed");
@@ -103,6 +114,7 @@ pub fn a_file_that_nobody_writes_is_read_once(bed: &Bed) {
         FileRange::new(file, ..)
     });
     let (_server, client) = serve(bed, vec![large, small]);
+    pass_tick();
     let counted = reads.clone();
     system::watch(folder.path(), move |step, _| (step == Step::Read).then(|| counted.fetch_add(1, SeqCst)).and(None));
 
@@ -146,6 +158,13 @@ pub fn a_lock_that_is_taken_during_a_write_stays(bed: &Bed) {
     assert_eq!(ucrpc::transport::__private::os::holds_record_lock(&file), IS_LINUX);
 }
 
+pub fn the_close_error_of_a_duplicate_fails_a_write(bed: &Bed) {
+    let (scene, folder) = (Scene::new(bed), tempfile::tempdir().unwrap());
+    let file = File::create(folder.path().join("copy")).unwrap();
+    system::watch(folder.path(), |step, _| (step == Step::Close).then_some(libc::EDQUOT));
+    assert_fails(block_on(scene.download(0, Some(9)).write_to(&file, 0)), GrpcCode::ResourceExhausted, "cannot close");
+}
+
 pub fn only_a_block_with_an_end_may_be_read_beside_writes(bed: &Bed) {
     let (folder, content) = (tempfile::tempdir().unwrap(), bytes_of(1, 2 * MIB));
     fs::write(folder.path().join("store"), &content).unwrap();
@@ -179,6 +198,9 @@ pub fn a_disk_that_hangs_delays_only_its_own_files(bed: &Bed) {
     assert!(*client.echo(index(1)).blocking().unwrap().attachment() == content);
     assert!(joined(client.list(index(1)).blocking().unwrap()).unwrap() == content);
 
+    // Neither does a short read of the same disk wait for them. That of a new file needs a thread.
+    assert_eq!(block_on(FileRange::new(file_of(b"short"), ..).read()).unwrap(), "short");
+
     // A cancelled read leaves nothing in the disk's queue.
     let again = Arc::new(hung.try_clone().unwrap());
     let mut read = Box::pin(FileRange::new(again.clone(), ..MIB as u64).read());
@@ -199,10 +221,28 @@ pub fn a_snapshot_that_a_write_has_overtaken_fails(_: &Bed) {
     system::watch(folder.path(), move |_, _| resumed.lock().unwrap().recv().ok().and(None));
 
     // The kind of the disk is still unknown, so the read takes a thread.
+    file.set_modified(UNIX_EPOCH).unwrap();
     let reading = ucrpc::raw::__private::files::snapshot(&FileRange::new(file.clone(), 0..3), None, true);
-    file.write_all_at(b"new", 0).unwrap();
+    file.write_all_at(b"new", 0).and_then(|()| file.set_modified(UNIX_EPOCH)).unwrap();
     drop(resume);
     assert_fails(block_on(reading), GrpcCode::Aborted, "too slow");
+}
+
+pub fn a_store_on_a_slow_disk_may_write_other_ranges(_: &Bed) {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("store"), "one two").unwrap();
+    let file = Arc::new(File::options().read(true).write(true).open(folder.path().join("store")).unwrap());
+    let writer = file.clone();
+    system::watch(folder.path(), move |step, _| {
+        if step == Step::Read {
+            std::thread::sleep(Duration::from_millis(400));
+            writer.write_all_at(b"six", 4).unwrap();
+        }
+        None
+    });
+    let reading = ucrpc::raw::__private::files::snapshot(&FileRange::new(file.clone(), 0..3), None, true);
+    file.write_all_at(b"ten", 0).unwrap();
+    assert_eq!(block_on(reading).unwrap(), "one");
 }
 
 pub fn a_cached_read_takes_no_other_thread(_: &Bed) {

@@ -27,6 +27,9 @@ const IN_MEMORY: [u32; 3] = [TMPFS, 0x8584_58f6, 0x9584_58f6];
 /// The number of `cachestat` on all architectures that we support. Linux has it since 6.5.
 const SYS_CACHESTAT: libc::c_long = 451;
 
+/// `FS_IOC_FIEMAP`, which has this number on all architectures that we support, and its flag that writes dirty pages back first.
+const FIEMAP: (libc::Ioctl, u64) = (0xc020_660b_u32 as libc::Ioctl, 1);
+
 /// The extended attributes that hold a file's access control list.
 const ACLS: [&str; 2] = ["system.posix_acl_access", "system.nfs4_acl"];
 
@@ -124,6 +127,9 @@ pub fn time_shows_writes(file: &File, range: &Range<u64>) -> bool {
     if !fs::fcntl_getfl(file).is_ok_and(|flags| flags & OFlags::RWMODE == OFlags::RDONLY) {
         return false;
     }
+    if system == OVERLAYFS {
+        return write_back_layer(file);
+    }
     if !has_own_pages(system) {
         return matches!(fs::fdatasync(file), Ok(()) | Err(Errno::INVAL | Errno::ROFS));
     }
@@ -132,6 +138,17 @@ pub fn time_shows_writes(file: &File, range: &Range<u64>) -> bool {
     let (start, len) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
     // SAFETY: the descriptor is open, and the call touches no memory.
     unsafe { libc::sync_file_range(file.as_raw_fd(), start, len, flags) == 0 }
+}
+
+/// Writes back the dirty pages of a file of overlayfs. Returns false if its layer has no blocks on a disk, as tmpfs has none.
+///
+/// `fdatasync` would succeed there too, and does nothing on a mount with the option `volatile`.
+fn write_back_layer(file: &File) -> bool {
+    let (request, sync) = FIEMAP;
+    // The start, the length, the flags, and the number of extents to return.
+    let mut map = [0, 1, sync, 0];
+    // SAFETY: the descriptor is open, and on a little-endian machine the array has the layout of a `fiemap` that asks for no extents.
+    unsafe { libc::ioctl(file.as_raw_fd(), request, map.as_mut_ptr()) == 0 }
 }
 
 /// Returns false if this process has no shared, writable mapping of a file with this inode number.
