@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures_core::Stream;
-use pyo3::{exceptions::PyOSError, prelude::*};
+use pyo3::{IntoPyObjectExt, exceptions::PyOSError, prelude::*};
 use ucrpc::{
     __generated::prost::Message,
     FileRange, FileTarget, Metadata, Peer, Status, Streaming,
@@ -87,12 +87,49 @@ fn refused(Refusal { error, reason }: Refusal, path: &Path) -> PyErr {
     PyOSError::new_err((number, text, path.as_os_str().to_owned()))
 }
 
+/// Lets an operation raise an exception that is no `RpcError`.
+struct Raising<T>(PyResult<T>);
+
+impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Raising<T> {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        self.0?.into_bound_py_any(py)
+    }
+}
+
 /// A range that is ready to be read.
 #[pyclass(frozen, from_py_object, module = "ucrpc._native")]
 #[derive(Clone, Debug)]
 pub(crate) struct OpenFile(FileRange);
 
 impl OpenFile {
+    /// This may block.
+    fn named(file: &Named, offset: u64, length: Option<u64>, allows_changes: bool) -> PyResult<Self> {
+        let file = match file {
+            Named::Open(descriptor) => match descriptor.get().get()? {
+                (_, flags) if flags & libc::O_ACCMODE == libc::O_WRONLY => {
+                    return Err(invalid(r#"the file is not open for reading: use the mode "rb" or "r+b""#));
+                }
+                (file, _) => file,
+            },
+            Named::Path(path) => SharedFile(Arc::new(files::open_now(path).map_err(|it| refused(it, path))?)),
+        };
+        Self::of(file, offset, length, allows_changes)
+    }
+
+    fn of(file: SharedFile, offset: u64, length: Option<u64>, allows_changes: bool) -> PyResult<Self> {
+        let kind = file.metadata()?.file_type();
+        if !(kind.is_file() || (length.is_some() && (kind.is_block_device() || kind.is_char_device()))) {
+            return Err(invalid("only a regular file can be sent, or a device with a length"));
+        }
+        let end = length.map_or(Unbounded, |length| Excluded(offset.saturating_add(length)));
+        let range = files::range_of(file, (Included(offset), end));
+        Ok(Self(if allows_changes { range.allow_changes() } else { range }))
+    }
+
     pub(crate) fn range(&self) -> FileRange {
         self.0.clone()
     }
@@ -108,24 +145,18 @@ impl OpenFile {
 impl OpenFile {
     #[new]
     fn new(py: Python<'_>, file: Named, offset: u64, length: Option<u64>, allows_changes: bool) -> PyResult<Self> {
-        py.detach(|| {
-            let (file, flags) = match &file {
-                Named::Open(descriptor) => descriptor.get().get()?,
-                Named::Path(path) => {
-                    (SharedFile(Arc::new(files::open_now(path).map_err(|it| refused(it, path))?)), libc::O_RDONLY)
-                }
-            };
-            if flags & libc::O_ACCMODE == libc::O_WRONLY {
-                return Err(invalid(r#"the file is not open for reading: use the mode "rb" or "r+b""#));
-            }
-            let kind = file.metadata()?.file_type();
-            if !(kind.is_file() || (length.is_some() && (kind.is_block_device() || kind.is_char_device()))) {
-                return Err(invalid("only a regular file can be sent, or a device with a length"));
-            }
-            let end = length.map_or(Unbounded, |length| Excluded(offset.saturating_add(length)));
-            let range = files::range_of(file, (Included(offset), end));
-            Ok(Self(if allows_changes { range.allow_changes() } else { range }))
-        })
+        py.detach(|| Self::named(&file, offset, length, allows_changes))
+    }
+
+    /// As the constructor, but the operation waits for the disk, and not this thread.
+    #[staticmethod]
+    fn open(py: Python<'_>, path: PathBuf, offset: u64, length: Option<u64>, allows_changes: bool) -> Op {
+        let of = |file| Self::of(SharedFile(Arc::new(file)), offset, length, allows_changes);
+        if let Some(opened) = py.detach(|| files::open_cached(&path).map(of)) {
+            return Op::new(std::future::ready(Ok(Raising(opened)))).light(true);
+        }
+        let open = move |path| Raising(Self::named(&Named::Path(path), offset, length, allows_changes));
+        Op::new(files::run_near(path, open))
     }
 
     /// Reads the range as one block. The operation gives `None` if that is empty.
@@ -157,7 +188,28 @@ impl OpenTarget {
         syncs: Option<bool>,
         afterwards: Option<Py<PyAny>>,
     ) -> PyResult<Self> {
-        let mut file = py.detach(|| match (&file, offset, length) {
+        let target = py.detach(|| Target::open(&file, offset, length, syncs))?;
+        Ok(Self(Mutex::new(Some(Target { afterwards, ..target }))))
+    }
+
+    /// As the constructor, but the operation waits for the disk, and not this thread.
+    #[staticmethod]
+    fn open(path: PathBuf, offset: Option<u64>, length: Option<u64>, syncs: Option<bool>) -> Op {
+        let open = move |path| Target::open(&Named::Path(path), offset, length, syncs);
+        Op::new(files::run_near(path, move |path| Raising(open(path).map(|it| Self(Mutex::new(Some(it)))))))
+    }
+}
+
+impl OpenTarget {
+    pub(crate) fn take(&self) -> PyResult<Target> {
+        lock(&self.0).take().ok_or_else(|| invalid("the File has been written already"))
+    }
+}
+
+impl Target {
+    /// This may block.
+    fn open(file: &Named, offset: Option<u64>, length: Option<u64>, syncs: Option<bool>) -> PyResult<Self> {
+        let mut file = match (file, offset, length) {
             (Named::Path(path), None, None) => files::replace_now(path).map_err(|it| refused(it, path)),
             (Named::Path(path), ..) => files::open_range_now(path, offset.unwrap_or(0)).map_err(|it| refused(it, path)),
             (Named::Open(descriptor), ..) => match descriptor.get().get()? {
@@ -169,21 +221,13 @@ impl OpenTarget {
                 )),
                 (file, _) => Ok(files::target_of_duplicate(file, offset)),
             },
-        })?;
+        }?;
         if let Some(syncs) = syncs {
             file = file.sync(syncs);
         }
-        Ok(Self(Mutex::new(Some(Target { file, length: length.unwrap_or(u64::MAX), afterwards }))))
+        Ok(Self { file, length: length.unwrap_or(u64::MAX), afterwards: None })
     }
-}
 
-impl OpenTarget {
-    pub(crate) fn take(&self) -> PyResult<Target> {
-        lock(&self.0).take().ok_or_else(|| invalid("the File has been written already"))
-    }
-}
-
-impl Target {
     /// Writes the attachments of the messages that `next` yields, and returns the number of their bytes. After the `cancellation`, or the end of the `call` whose
     /// requests these are, it only waits for the system call that has begun.
     pub(crate) async fn write<M: Message + 'static>(

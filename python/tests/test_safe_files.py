@@ -7,12 +7,14 @@ import fcntl
 import mmap
 import os
 import platform
+import shutil
 import struct
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -20,7 +22,7 @@ from typing import Any
 import file_service
 import pyarrow as pa
 import pytest
-from support import PATIENCE, listen_address, start_script, until
+from support import PATIENCE, listen_address, start, start_script, until
 
 import ucrpc
 from ucrpc import File
@@ -83,6 +85,17 @@ def text() -> str:
 @shelf.method
 def download(path: str, allow_changes: bool = False) -> Iterator[File]:
     yield File(path, allow_changes=allow_changes)
+
+
+@shelf.method
+async def download_on_loop(path: str) -> AsyncIterator[File]:
+    yield File(path)
+
+
+@shelf.method
+async def patch_on_loop(path: str, blocks: ucrpc.Requests[File]) -> int:
+    written: int = await blocks.write_to(File(path, 0))
+    return written
 
 
 @shelf.method
@@ -224,11 +237,59 @@ def test_a_read_that_hangs_leaves_the_loop_free(channel: ucrpc.Channel, target: 
     assert hung.result().attachment == target.read_bytes()
 
 
+def make_old(path: str | Path) -> None:
+    """A file is also read twice until the kernel's clock has ticked after the last change of its status."""
+    os.utime(path, (0, 0))
+    time.sleep(0.06)
+
+
+def test_a_copy_that_keeps_the_time_fails_a_stream(channel: ucrpc.Channel, target: Path) -> None:
+    def read_during(change: Callable[[], object]) -> int:
+        with target.open("rb") as file:
+            os.fsync(file.fileno())
+        make_old(target)
+        blocks = channel.bind(download)(str(target)).with_attachments()
+        first = len(next(blocks)[1])
+        # The server stops at the window's end, and so sees nothing of the change until that is complete.
+        time.sleep(0.2)
+        change()
+        return first + blocks.write_to(File(os.devnull))
+
+    os.truncate(target, 32 * MIB)
+    (other := target.with_name("other")).write_bytes(b"new" + bytes(32 * MIB - 3))
+    make_old(other)
+    assert read_during(lambda: target.chmod(0o600)) == 32 * MIB
+    # A server that has stalled may notice that the copy empties the file first.
+    with pytest.raises((ucrpc.Aborted, ucrpc.DataLoss)):
+        read_during(lambda: shutil.copy2(other, target))
+
+
+@pytest.mark.linux
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_write_through_a_mapping_of_overlayfs_on_tmpfs_fails_a_stream(channel: ucrpc.Channel) -> None:
+    program = """
+        import os, signal, subprocess, sys
+        os.chdir(sys.argv[1])
+        for name in "lower", "upper", "work", "merged":
+            os.mkdir(name)
+        options = "lowerdir=lower,upperdir=upper,workdir=work"
+        subprocess.run(["mount", "-t", "overlay", "-o", options, "overlay", "merged"], check=True)
+        print(f"/proc/{os.getpid()}/cwd/merged/model")
+        signal.pause()
+    """
+    with (
+        tempfile.TemporaryDirectory(dir="/dev/shm") as folder,
+        start("unshare", "-m", sys.executable, "-uc", textwrap.dedent(program), folder) as mounted,
+    ):
+        (path := Path(mounted.address)).touch()
+        test_a_write_through_a_mapping_fails_a_stream(channel, path)
+
+
 def test_a_write_through_a_mapping_fails_a_stream(channel: ucrpc.Channel, target: Path) -> None:
     os.truncate(target, 32 * MIB)
     with target.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[0] = mapped[-1] = 1
-        os.utime(target, (0, 0))
+        make_old(target)
         blocks = channel.bind(download)(str(target)).with_attachments()
         next(blocks)
         mapped[0] = mapped[-1] = 2
@@ -371,6 +432,40 @@ def test_a_lease_is_waited_for(channel: ucrpc.Channel, target: Path) -> None:
 
 
 @pytest.mark.linux
+@pytest.mark.parametrize("opener", ["server reads", "server writes", "client reads", "client writes"])
+def test_an_open_that_hangs_leaves_the_loop_free(address: str, target: Path, opener: str) -> None:
+    program = """
+        import fcntl, signal, sys
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGIO])
+        with open(sys.argv[1], "r+b") as file:
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+            print("leased")
+            signal.sigwait([signal.SIGIO])
+            print("asked")
+            signal.pause()
+    """
+    (free := target.with_name("free")).write_bytes(b"new")
+    source, copy = (target, free) if opener.endswith("reads") else (free, target)
+
+    async def transfer(on_loop: Any) -> Any:
+        if opener in ("server reads", "client writes"):
+            return await on_loop.bind(download_on_loop)(str(source)).write_to(File(copy, 0))
+        return await on_loop.bind(patch_on_loop)(str(copy), [File(source)])
+
+    async def main() -> None:
+        async with ucrpc.AsyncChannel(address, timeout=PATIENCE) as on_loop:
+            with start_script(program, str(target)) as holder:
+                hung = asyncio.create_task(transfer(on_loop))
+                await asyncio.to_thread(holder.line)
+                await on_loop.call("test.Shelf/send_on_loop", __file__.encode())
+                assert not hung.done()
+            assert await hung == 3
+
+    asyncio.run(main())
+    assert target.read_bytes() == free.read_bytes()
+
+
+@pytest.mark.linux
 def test_special_files_are_refused_with_their_cause(save: Save, channel: ucrpc.Channel, target: Path) -> None:
     with target.open("r+b") as file, pytest.raises(OSError, match=r"open already.*: '/dev/fd/\d+'"):
         save(File(f"/dev/fd/{file.fileno()}"))
@@ -452,7 +547,7 @@ def test_a_user_who_may_only_read_gets_one_version(channel: ucrpc.Channel) -> No
         assert channel.bind(download)(file.name).write_to(File(os.devnull)) == 32 * MIB
         with mmap.mmap(file.fileno(), 0) as mapped:
             mapped[0] = mapped[-1] = 1
-            os.utime(file.name, (0, 0))
+            make_old(file.name)
             with as_user(4100):
                 assert channel.bind(download)(file.name).write_to(File(os.devnull)) == 32 * MIB
                 blocks = channel.bind(download)(file.name).with_attachments()

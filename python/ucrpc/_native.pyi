@@ -142,6 +142,8 @@ class Descriptor:
 @final
 class OpenFile:
     def __new__(cls, file: Descriptor | str, offset: int, length: int | None, allows_changes: bool) -> Self: ...
+    @staticmethod
+    def open(path: str, offset: int, length: int | None, allows_changes: bool) -> Op: ...
     def read(self) -> Op: ...
 
 @final
@@ -149,6 +151,8 @@ class OpenTarget:
     def __new__(
         cls, file: Descriptor | str, offset: int | None, length: int | None, syncs: bool | None, afterwards: object
     ) -> Self: ...
+    @staticmethod
+    def open(path: str, offset: int | None, length: int | None, syncs: bool | None) -> Op: ...
 
 @final
 class Claim:

@@ -8,7 +8,7 @@ from typing import Any, Self, TypeAlias, TypeVar
 from .. import _native
 from .._codec._stream_items import Decoder, Encoded, with_attachment
 from .._core._errors import Cancelled, RpcError
-from .._core._file import File, for_writing
+from .._core._file import File, for_writing_on_loop
 from .._core._reactor import Resumable, call_on, finish
 from .._payload._received import Answered, Contents, Route, unpack_response
 from ._base_channel import Producer
@@ -109,12 +109,16 @@ class _Call:
         try:
             if not isinstance(self._state, _native.Receiver):
                 await self._open()
+            target = None
+            if file is not None and isinstance(self._state, _native.Receiver):
+                target = await for_writing_on_loop(file)
+            # Another task may have closed the stream meanwhile.
             if isinstance(messages := self._state, _native.Receiver):
-                if file is None:
+                if target is None:
                     await finish(messages.ready())
                     message = messages.pop()
                 else:
-                    message = await finish(messages.write_to(for_writing(file)))
+                    message = await finish(messages.write_to(target))
             if isinstance(self._state, RpcError):
                 raise self._state
         except RpcError as error:

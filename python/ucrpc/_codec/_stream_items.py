@@ -53,7 +53,7 @@ async def encode_items(
     encode: Callable[[Any], Encoded], items: Iterable[Any] | AsyncIterable[Any]
 ) -> AsyncIterator[Encoded]:
     async for item in items if isinstance(items, AsyncIterable) else as_async(items):
-        yield encode_item(encode, item)
+        yield await item._for_reading_on_loop() if isinstance(item, File) else encode_item(encode, item)
 
 
 async def as_async(items: Any) -> Any:

@@ -7,6 +7,7 @@ from typing import IO, Any
 
 from .. import _native
 from ._errors import NotFound
+from ._reactor import finish
 
 # The metadata with which a caller asks for a file, and a server confirms an empty one. `wire-format.md` defines it.
 FILE_KEY = "ucrpc-file"
@@ -20,7 +21,8 @@ class File:
 
     `file` is a path, a binary file object or a descriptor. A path is opened at each use, and created for writing. A
     file object is flushed at each use. An open file is duplicated now, so you may close it. The exception is one on
-    which this process has a lock of `lockf`, because closing the duplicate would release that: keep it open.
+    which this process has a lock of `lockf`, because closing the duplicate would release that: keep it open. Any
+    use of its path releases such a lock, as `open` and `close` would.
 
     - As the `attachment` of a call, of `Context.send` or of `Attached`, the range is one block within `max_message`.
       `ucrpc.future` and the streams of `AsyncChannel` read it before they return, as they copy arrays.
@@ -74,6 +76,11 @@ class File:
     def _for_reading(self) -> _native.OpenFile:
         return _native.OpenFile(self._named(), self._offset or 0, self._length, self._allows_changes)
 
+    async def _for_reading_on_loop(self) -> Any:
+        if not isinstance(path := self._named(), str):
+            return self._for_reading()
+        return await finish(_native.OpenFile.open(path, self._offset or 0, self._length, self._allows_changes))
+
     def _read_now(self) -> Any:
         """The bytes of the range, for a call that starts after its caller has gone on."""
         return self._for_reading().read().wait() or b""
@@ -89,6 +96,13 @@ def for_writing(file: File) -> _native.OpenTarget:
     if not isinstance(file, File):
         raise TypeError(f"write_to takes a ucrpc.File, not {type(file).__name__}")
     return file._for_writing()
+
+
+async def for_writing_on_loop(file: File) -> Any:
+    """As `for_writing`, but other tasks run while a path's disk is slow."""
+    if not (isinstance(file, File) and isinstance(path := file._named(), str)):
+        return for_writing(file)
+    return await finish(_native.OpenTarget.open(path, file._offset, file._length, file._syncs))
 
 
 def not_found() -> NotFound:

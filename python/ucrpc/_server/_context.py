@@ -61,8 +61,9 @@ class Context(CurrentCall):
 
         The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
         A tensor on a GPU is cloned there, on the current stream. A `File` is read now. A loop waits up to 200 ms
-        for its disk. After that, other tasks run, and the call fails with `Aborted` if the file may have been written
-        before the read has ended. With `allow_changes`, a loop does not wait, and later writes may be sent.
+        for its disk, or 3 s for a range with a `length` of a file that was written in the last minute. After that,
+        other tasks run, and the call fails with `Aborted` if the file may have been written before the read has ended.
+        With `allow_changes`, a loop does not wait, and later writes may be sent.
         An interceptor may also call this after the handler, unless that streams. A result of more than 64 MiB, or one
         from a `Region` in a call in pieces, may have left by then. Only metadata can still follow it.
         """

@@ -14,7 +14,7 @@ from .._arrays._layout import Malformed
 from .._codec._stream_items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
 from .._core import _metadata
 from .._core._errors import INTERNAL, Cancelled, RpcError, bad_response
-from .._core._file import not_found
+from .._core._file import File, not_found
 from .._core._logging import log
 from .._gpu import _staging
 from .._payload._chunked import SUFFIX
@@ -216,10 +216,12 @@ class Handler:
             async for item in iterator if permit is None else Paced(iterator, permit):
                 try:
                     message: Encoded
-                    if isinstance(item, WITH_ATTACHMENTS):
-                        message = call.detach(encode_item(lambda it: encode(it, call), item))
-                    else:
+                    if not isinstance(item, WITH_ATTACHMENTS):
                         message = encode(item, call)
+                    elif self.is_async and isinstance(item, File):
+                        message = await item._for_reading_on_loop()
+                    else:
+                        message = call.detach(encode_item(lambda it: encode(it, call), item))
                 except Exception as error:
                     raise self._unsendable(error) from None
                 if _device.in_use and type(message) is list and _device.among(message):

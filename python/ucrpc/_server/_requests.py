@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from .. import _native
 from .._codec._stream_hints import declares_stream
 from .._codec._stream_items import Decoder, with_attachment
-from .._core._file import File, for_writing
+from .._core._file import File, for_writing, for_writing_on_loop
 from .._core._reactor import finish, runs_on_loop
 from ._permit import Permit
 
@@ -73,13 +73,14 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         The messages themselves are dropped, so one with content and no attachment raises `FailedPrecondition`. An async
         handler must await the result. After an exception or a cancellation, each further read raises.
         """
-        writing = self._messages.write_to(for_writing(file))
         if runs_on_loop():
-            return self._finish_on_loop(writing)
+            return self._write_on_loop(file)
+        writing = self._messages.write_to(for_writing(file))
         with self._waiting(), self._reading:
             return writing.wait()
 
-    async def _finish_on_loop(self, writing: _native.Op) -> Any:
+    async def _write_on_loop(self, file: File) -> Any:
         async with self._reading_on_loop:
+            writing = self._messages.write_to(await for_writing_on_loop(file))
             with self._waiting():
                 return await finish(writing)
