@@ -44,6 +44,7 @@ pub const CASES: &[Case] = cases![
     streams_that_are_read_slowly_may_exceed_the_quota: &[TCP, SHM],
     writers_wait_while_unread_streams_fill_the_quota: &[TCP, SHM],
     finished_streams_of_many_connections_are_kept_and_further_writers_wait: &[TCP],
+    a_tunnels_server_limits_an_ordinary_client_that_ignores_its_credit: &[TCP],
     a_graceful_stop_loses_no_call_that_has_arrived: EVERYWHERE,
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,

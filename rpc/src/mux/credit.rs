@@ -30,10 +30,10 @@ const FIRST_WOKEN: usize = 32;
 const WAKE_INTERVAL: Duration = Duration::from_millis(1);
 
 impl Streams {
-    /// The peer has shown that it keeps to the credit.
+    /// The peer has shown that it keeps to the credit. Without the tunnel's settings it has an ordinary one, whose budget has a limit.
     pub(super) fn start_credit(&self) -> &Arc<Credit> {
         self.credit.get_or_init(|| {
-            if let Some(link) = &self.link {
+            if let Some(link) = self.link.as_ref().filter(|link| link.windows().is_some()) {
                 self.budget.get_or_init(|| link.credit.budget.clone());
                 link.credit.concede();
                 return link.credit.clone();

@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt};
 use testkit::wait::until;
+use ucrpc::raw::__private::tunnel;
 use ucrpc::raw::service::StreamOffer;
 use ucrpc::raw::streaming::{ByteStream, StreamConfig};
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig};
@@ -260,6 +261,38 @@ pub async fn finished_streams_of_many_connections_are_kept_and_further_writers_w
     }
     waits.await.unwrap().unwrap();
     assert_eq!(read(last).await.unwrap(), [LEN]);
+}
+
+/// The client names its streams' kind, sends none of the tunnel's settings, and writes 390 MiB without credit.
+pub async fn a_tunnels_server_limits_an_ordinary_client_that_ignores_its_credit(over: &'static Over) {
+    let config = tunnel::TunnelConfig {
+        stream_window: 1 << 20,
+        connection_window: 1 << 20,
+        unread: None,
+        pings: None,
+        has_given_up: Arc::default(),
+        runtime: tokio::runtime::Handle::current(),
+    };
+    let on = Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(8 << 20)));
+    let (sender, mut accepted) = tokio::sync::mpsc::unbounded_channel();
+    let server = serve(over, tunnel::tunnel_server(Server::builder().on(on.unwrap()), config), Accepts(sender));
+    let (client, block) = (connect(&server).await, Bytes::from(vec![7; 5 << 20]));
+    let mut streams = Vec::new();
+    for _ in 0..78 {
+        let (_, stream) = client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await.unwrap();
+        let (reader, mut writer) = stream.split();
+        tunnel::forge_pass(&writer);
+        _ = writer.send(block.clone()).await;
+        streams.push((reader, writer));
+    }
+    client.echo(EchoRequest::default()).await.unwrap();
+
+    let mut failures = Vec::new();
+    while let Ok(mut stream) = accepted.try_recv() {
+        failures.extend(stream.next().await.unwrap().err());
+    }
+    assert!(!failures.is_empty(), "the server has kept everything");
+    assert!(failures.iter().all(|status| status.message().contains("receive_quota")), "{failures:?}");
 }
 
 /// The windows of the streams are several times the quota, and each reader is slower than its writer.

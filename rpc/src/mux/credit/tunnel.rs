@@ -44,8 +44,8 @@ impl Streams {
         match Control::of(meta) {
             Some((Control::Settings, window)) => {
                 if self.budget.get().is_none() {
-                    self.start_credit();
                     link.on_settings(window);
+                    self.start_credit();
                 }
             }
             _ if link.windows().is_none() => return self.deliver(meta, data),
