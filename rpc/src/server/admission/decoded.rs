@@ -4,12 +4,12 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use ucrpc_transport::Dispatcher;
 
-use super::limits::Pass;
 use crate::call::CallContext;
 use crate::call::decode::layout::RequestLayout;
 use crate::call::decode::{Hold, StreamLimit, memory_of_pieces};
@@ -22,6 +22,9 @@ use crate::server::shared::ServerInner;
 use crate::shard::LocalArc;
 use crate::wire::Segments;
 use crate::{Code, Place, Status};
+
+/// How long the oldest message of all streams that lacks room keeps later ones waiting.
+const PRECEDENCE: Duration = Duration::from_secs(2);
 
 /// A request that cannot take more than this may count without a scan. A message of a stream counts only if decoding adds more than
 /// this, because the stream's window holds far more.
@@ -140,12 +143,10 @@ struct Held {
 struct Room {
     server: Arc<ServerInner>,
     bytes: usize,
-    pass: Option<Pass>,
 }
 
 impl Drop for Room {
     fn drop(&mut self) {
-        self.pass = None;
         self.server.admission.give_bytes(self.bytes);
     }
 }
@@ -158,14 +159,15 @@ impl Held {
         let (mut sender, receiver) = oneshot::channel();
         let server = self.server.clone();
         self.waiting = Some(receiver);
-        dispatcher.spawn_task(move || async move {
-            let mut reserving = pin!(server.admission.wait_for_bytes(bytes));
+        dispatcher.clone().spawn_task(move || async move {
+            let precedence = async { _ = dispatcher.sleep_until(Instant::now() + PRECEDENCE).await };
+            let mut reserving = pin!(server.admission.wait_for_bytes(bytes, precedence));
             let reserved = poll_fn(|cx| match sender.poll_closed(cx) {
                 Poll::Ready(()) => Poll::Ready(None),
                 Poll::Pending => reserving.as_mut().poll(cx).map(Some),
             });
-            if let Some(pass) = reserved.await {
-                _ = sender.send(Room { server: server.clone(), bytes, pass });
+            if reserved.await.is_some() {
+                _ = sender.send(Room { server: server.clone(), bytes });
             }
         });
         Ok(())
@@ -183,7 +185,7 @@ impl Held {
             }
             let bytes = added as usize;
             if added > SMALL && self.server.admission.try_bytes(bytes) {
-                self.room = Some(Room { server: self.server.clone(), bytes, pass: None });
+                self.room = Some(Room { server: self.server.clone(), bytes });
             } else if added > SMALL {
                 self.wait(bytes)?;
             }

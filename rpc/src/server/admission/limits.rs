@@ -17,8 +17,6 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 
-use self::messages::Messages;
-pub(crate) use self::messages::Pass;
 pub(crate) use self::permits::Load;
 use self::permits::Permits;
 use self::queue::Queue;
@@ -50,7 +48,7 @@ pub(crate) struct Admission {
     /// The waiting calls of methods that have no limit.
     queue: Queue,
     /// The messages of streams that wait for room to be decoded.
-    messages: Messages,
+    messages: Queue,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
     /// The places of the limited methods in `limits`.
@@ -76,7 +74,7 @@ impl Default for Admission {
             awaiting: ShardedCounter::default(),
             queued: AtomicU64::new(0),
             queue: Queue::default(),
-            messages: Messages::default(),
+            messages: Queue::default(),
             unread: AtomicU64::new(0),
             methods: HashMap::new(),
             limits: Vec::new(),

@@ -112,6 +112,26 @@ async fn handlers_that_keep_their_requests_fill_the_limit_with_their_decoded_siz
 }
 
 #[tokio::test]
+async fn messages_that_fit_do_not_wait_for_ever_behind_one_that_does_not() {
+    let each = 8192 * size_of::<Row>() as u64;
+    let (server, _, client) = counter(builder().max_running_bytes(9 * each)).await;
+    let upload = |table| tokio::spawn(client.count_all(Streaming::iter([Ok(table)])).into_future());
+    let mut keepers = vec![upload(kept(empty_rows(2 * 8192)))];
+    PATIENTLY.until("the first is kept", || server.stats().running_bytes > each * 3 / 2).await;
+    let large = upload(empty_rows(8 * 8192));
+    PATIENTLY.until("the large one runs", || server.stats().running == 2).await;
+
+    // The large message is ahead of these at the latest when the first of them has passed.
+    for held in 3..=5 {
+        keepers.push(upload(kept(empty_rows(8192))));
+        PATIENTLY.until("one more is kept", || server.stats().running_bytes > each * held - each / 2).await;
+    }
+    assert!(!large.is_finished(), "its message does not fit");
+    keepers.iter().for_each(tokio::task::JoinHandle::abort);
+    assert_eq!(soon(large).await.unwrap().unwrap().number, 8 * 8192);
+}
+
+#[tokio::test]
 async fn honest_calls_and_streams_may_have_more_than_the_limit_in_total() {
     let (server, _, client) = counter(builder().concurrent(true).max_running_bytes(5 * MIB)).await;
     let calls = (0..16).map(|_| client.count(empty_rows(10_000)).into_future());
