@@ -239,13 +239,21 @@ fn calls(activity: &Activity, all: &mut Vec<Family>) {
     all.extend([calls, errors, refused, durations, first_messages]);
 }
 
-/// The methods that have had calls and return a stream. Alerts need them, because a subscription usually ends by being cancelled.
-fn streaming_methods(server: &Monitor, activity: &Activity) -> Family {
+/// The names of the services and methods that return a stream.
+pub(crate) type StreamingMethods = BTreeSet<(&'static str, &'static str)>;
+
+pub(crate) fn declared_streams(server: &Monitor) -> StreamingMethods {
     let mut streaming = BTreeSet::new();
     for service in server.services().map(|service| service.descriptor()) {
         let methods = service.methods.iter().filter(|method| method.server_streaming);
         streaming.extend(methods.map(|method| (service.name, method.name)));
     }
+    streaming
+}
+
+/// The methods that have had calls and return a stream. Alerts need them, because a subscription usually ends by being cancelled.
+fn streaming_methods(server: &Monitor, activity: &Activity) -> Family {
+    let streaming = declared_streams(server);
     let called = activity.methods.iter().filter(|method| streaming.contains(&(method.service, method.method)));
     let labels =
         called.map(|method| vec![("service", method.service.to_owned()), ("method", method.method.to_owned())]);

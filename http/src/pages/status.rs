@@ -10,7 +10,7 @@ use ucrpc_transport::__private::HeldBytes;
 
 use super::connections::remote;
 use crate::{
-    metrics::{LONGEST, Process, RESIDENT, code_name},
+    metrics::{LONGEST, Process, RESIDENT, StreamingMethods, code_name, declared_streams},
     outcomes,
     table::{Column, Layout, Page, Table, View},
     units::{self, percent, rate, size},
@@ -31,13 +31,14 @@ const LINES: usize = 5;
 
 pub(super) fn page(server: &Monitor, view: View) -> Page {
     let (total, recent) = (server.activity(), server.recent_activity());
+    let streaming = declared_streams(server);
     let tables = vec![
-        methods(&total, &recent, view),
+        methods(&total, &recent, &streaming, view),
         errors(&total, &recent, view),
         dispatchers(server, &recent, view),
         facts(server, &total, view),
     ];
-    Page { summary: summary(&recent), troubles: troubles(server, &total, &recent), tables }
+    Page { summary: summary(&recent), troubles: troubles(server, &total, &recent, &streaming), tables }
 }
 
 fn share(busy: Duration, recent: &Activity) -> f64 {
@@ -49,17 +50,20 @@ fn time(time: Duration, view: View) -> String {
 }
 
 /// The share of a method's calls that fail, and their most frequent error, if the method is in trouble.
-fn failing(all: &MethodLatency, recent: &Activity) -> Option<(f64, String)> {
+fn failing(all: &MethodLatency, recent: &Activity, streaming: &StreamingMethods) -> Option<(f64, String)> {
     // A method that has never succeeded stays in trouble when its callers pause.
     let calls = recent.method(all.service, all.method).or((all.succeeded == 0).then_some(all))?;
-    let never_works = all.succeeded == 0 && all.failed >= ALWAYS;
+    // A subscription has no other regular end than that its reader leaves.
+    let is_stream = streaming.contains(&(all.service, all.method));
+    let has_been_left = is_stream && all.errors.contains_key(&Some(Code::ECANCELED));
+    let never_works = all.succeeded == 0 && !has_been_left && all.failed >= ALWAYS;
     let faults = calls.errors.iter().filter(|(code, _)| never_works || !ANSWERS.contains(&&*code_name(**code)));
     let share = faults.clone().map(|(_, count)| count).sum::<u64>() as f64 / calls.count() as f64;
     let (code, _) = faults.max_by_key(|(_, count)| **count)?;
     (share > FAILING).then(|| (share.min(1.0), code_name(*code)))
 }
 
-fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String> {
+fn troubles(server: &Monitor, total: &Activity, recent: &Activity, streaming: &StreamingMethods) -> Vec<String> {
     let mut lines = Vec::new();
     if !server.is_ready() {
         lines.push("not ready: the health check tells clients to stay away".to_owned());
@@ -82,7 +86,8 @@ fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String
     if let Some((code, _)) = recent.refused.iter().max_by_key(|(_, count)| **count).filter(|_| refused > FAILING) {
         lines.push(format!("{} of the calls are refused, mostly with {}", percent(refused), code_name(*code)));
     }
-    let mut methods: Vec<_> = total.methods.iter().filter_map(|all| Some((all, failing(all, recent)?))).collect();
+    let mut methods: Vec<_> =
+        total.methods.iter().filter_map(|all| Some((all, failing(all, recent, streaming)?))).collect();
     methods.sort_by(|(_, (one, _)), (_, (other, _))| other.total_cmp(one));
     lines.extend(methods.iter().take(LINES).map(|(all, (share, code))| {
         format!("{} of the calls of {}/{} fail, mostly with {code}", percent(*share), all.service, all.method)
@@ -170,14 +175,15 @@ const METHODS_AS_HTML: &[Column] = &[
     Column::Number("time spent"),
 ];
 
-fn methods(total: &Activity, recent: &Activity, view: View) -> Table {
+fn methods(total: &Activity, recent: &Activity, streaming: &StreamingMethods, view: View) -> Table {
     let is_html = view == View::Html;
     let mut methods: Vec<_> = total.methods.iter().map(|all| (all, recent.method(all.service, all.method))).collect();
     methods.sort_by_cached_key(|(all, now)| {
-        Reverse((is_html && failing(all, recent).is_some(), now.map(|now| now.total), all.total))
+        Reverse((is_html && failing(all, recent, streaming).is_some(), now.map(|now| now.total), all.total))
     });
     let row = |(all, now): (&MethodLatency, Option<&MethodLatency>)| {
-        let trouble = || failing(all, recent).map(|(share, _)| format!("{} fail", percent(share))).unwrap_or_default();
+        let trouble =
+            || failing(all, recent, streaming).map(|(share, _)| format!("{} fail", percent(share))).unwrap_or_default();
         let mut row = Vec::from_iter(is_html.then(trouble));
         row.extend([format!("{}/{}", all.service, all.method), view.count(all.count()), view.count(all.failed)]);
         let quantile = |part| now.map(|now| time(now.quantile(part), view)).unwrap_or_default();

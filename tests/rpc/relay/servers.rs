@@ -66,12 +66,16 @@ fn errors_name_their_server(bed: &Bed) {
         let tokens = || call::<_, Messages>(&channel, "Token", raw("")).server(&address);
 
         named(unary("Refuse").blocking().unwrap_err());
-        let mut idle = tokens().idle_timeout(Duration::from_millis(1)).blocking().unwrap();
-        named(std::iter::from_fn(|| idle.blocking_next()).find_map(Result::err).unwrap());
 
         let mut lost = tokens().blocking().unwrap();
         let upload = call::<_, RawMessage>(&channel, "Count", endless("a")).server(&address).into_future();
-        testkit::wait::eventually("the upload runs", || seen.started.load(SeqCst) == 4);
+        testkit::wait::eventually("the upload runs", || seen.started.load(SeqCst) == 3);
+
+        // The timeout ends either the opening or the wait for a message.
+        named(match tokens().idle_timeout(Duration::from_millis(1)).blocking() {
+            Ok(mut idle) => std::iter::from_fn(|| idle.blocking_next()).find_map(Result::err).unwrap(),
+            Err(status) => status,
+        });
         drop(server);
         named(std::iter::from_fn(|| lost.blocking_next()).find_map(Result::err).unwrap());
         named(ucrpc::transport::park_on(upload).unwrap_err());

@@ -141,8 +141,15 @@ async fn both_channels_have_the_same_rule_for_deadlines() {
 async fn an_idle_timeout_ends_a_stream_of_grpc_that_hangs() {
     let (server, address) = start(builder());
     let client = MirrorClient::new(GrpcChannel::builder(format!("tcp://{address}")).connect_lazy().unwrap());
-    let call = client.repeat(Note { count: 0, ..hang() }).idle_timeout(Duration::from_millis(50));
-    let mut notes = call.await.unwrap();
+    // On a busy machine, a short timeout may end the stream before it has opened.
+    let mut timeout = Duration::from_millis(50);
+    let mut notes = loop {
+        match client.repeat(Note { count: 0, ..hang() }).idle_timeout(timeout).await {
+            Ok(notes) => break notes,
+            Err(status) => assert!(timeout < PATIENCE && status.message().contains("idle_timeout"), "{status}"),
+        }
+        timeout *= 2;
+    };
 
     let status = soon(notes.next()).await.unwrap().unwrap_err();
     assert!(status.code() == Code::ERPCTIMEDOUT && status.message().contains("idle_timeout"), "{status}");
@@ -165,4 +172,20 @@ async fn the_metrics_name_the_methods_that_return_streams() {
     let metrics = metrics();
     let streams: Vec<_> = metrics.lines().filter(|line| line.starts_with("ucrpc_server_method_streams")).collect();
     assert_eq!(streams, [r#"ucrpc_server_method_streams{service="interop.Mirror",method="Repeat"} 1"#]);
+}
+
+#[tokio::test]
+async fn the_status_page_takes_no_subscription_for_a_method_that_always_fails() {
+    let (server, address) = start(builder().measure_latency(true));
+    let client = MirrorClient::new(channel(address));
+    for _ in 0..10 {
+        let (notes, call) = (client.repeat(hang()).await.unwrap(), tokio::spawn(client.echo(hang()).into_future()));
+        PATIENTLY.until("both run", || server.stats().running == 2).await;
+        drop(notes);
+        call.abort();
+        PATIENTLY.until("both have ended", || server.stats().running == 0).await;
+    }
+    let shows = |text| http1::ask(address, "GET /status", "").body.contains(text);
+    PATIENTLY.until("the unary method is in trouble", || shows("Mirror/Echo fail, mostly with ECANCELED")).await;
+    assert!(!shows("Mirror/Repeat fail"));
 }
