@@ -22,6 +22,7 @@
 pub mod history;
 pub mod probe;
 pub mod search;
+pub mod throttle;
 
 use core::net::Ipv6Addr;
 use std::{cmp::Reverse, collections::BTreeMap};

@@ -1,6 +1,10 @@
 //! The server's side: it follows the client from path to path, and sends the probes back.
 
-use std::{sync::Arc, task::Poll, time::Instant};
+use std::{
+    sync::{Arc, MutexGuard},
+    task::Poll,
+    time::Instant,
+};
 
 use super::{
     event::{Arrival, Event, Outcome, unexpected},
@@ -9,6 +13,8 @@ use super::{
 };
 use crate::{
     Error, FallbackReason, Result,
+    lock::Mutex,
+    memory::per_process::PerProcess,
     open::{
         endpoint::{close_endpoint, connect_back, unusable},
         setup::Cx,
@@ -22,10 +28,19 @@ use crate::{
             rails::{Obstacle, RailsMessage},
         },
         negotiate::{self, Local},
-        rails::{MAX_ATTEMPTS, Ports, Topology, probe::Probe},
+        rails::{
+            MAX_ATTEMPTS, Ports, Topology,
+            probe::{Probe, Step},
+            throttle::{PathId, Throttle},
+        },
     },
     ucx::{EndpointId, Survey, WorkerId},
 };
+
+fn throttle() -> MutexGuard<'static, Throttle> {
+    static THROTTLE: PerProcess<Mutex<Throttle>> = PerProcess::new(Mutex::default);
+    THROTTLE.get().lock()
+}
 
 enum State {
     /// It waits for the client's ports, whose MAC proves the key.
@@ -55,11 +70,25 @@ pub(in crate::open) struct Server {
     ports: Option<(Arc<Survey>, Topology)>,
     /// How many Responses it has received.
     attempts: u8,
+    /// The path of the current attempt.
+    path: Option<PathId>,
+    /// The client has sent a Ping during the current attempt. One that gives up without any has a problem of its own.
+    has_waited: bool,
 }
 
 impl Server {
     pub(in crate::open) fn new(local: Local, transcript: Transcript, wrong_mac: FallbackReason, terms: Terms) -> Self {
-        Self { local, transcript, wrong_mac, terms, state: State::Challenged, ports: None, attempts: 0 }
+        Self {
+            local,
+            transcript,
+            wrong_mac,
+            terms,
+            state: State::Challenged,
+            ports: None,
+            attempts: 0,
+            path: None,
+            has_waited: false,
+        }
     }
 
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
@@ -114,7 +143,10 @@ impl Server {
             (&State::Proved(ep), M::Other(Message::Ready(_))) => {
                 return Ok(Outcome::Rdma { ep, terms: self.terms, is_ready_due: false });
             }
-            (_, M::Other(Message::Ping(id))) if self.attempts > 0 => answer_ping(out, id)?,
+            (_, M::Other(Message::Ping(id))) if self.attempts > 0 => {
+                self.has_waited = true;
+                answer_ping(out, id)?;
+            }
             (State::Challenged, M::Ports(theirs)) => {
                 if self.admit(cx, out, bytes) {
                     self.state = State::Surveying(Surveying::begin(cx), theirs);
@@ -128,7 +160,15 @@ impl Server {
                 if self.admit(cx, out, bytes) {
                     let ports = self.ports.as_ref().filter(|(_, topology)| topology.allows(&rails));
                     let (survey, topology) = ports.ok_or_else(unexpected)?;
-                    self.state = State::Preparing(Preparing::begin(cx, survey, topology, &rails), response);
+                    let path = PathId::new(topology, &rails);
+                    // Other clients avoid a failed path for at least as long as its endpoint stays.
+                    if !cx.setup.route.is_rdma_required || throttle().admit(path, cx.io.now) {
+                        self.state = State::Preparing(Preparing::begin(cx, survey, topology, &rails), response);
+                        self.path = Some(path);
+                    } else {
+                        let reason = FallbackReason::Unreachable("the last proof over this path was silent".into());
+                        self.fail(cx, out, (Obstacle::Endpoint, reason));
+                    }
                 }
             }
             _ => return Err(unexpected()),
@@ -180,6 +220,9 @@ impl Server {
     fn on_probe(&mut self, cx: &mut Cx<'_>, probe: Probe, arrival: Arrival) -> Result<()> {
         let State::Validating(validator) = &mut self.state else { return Ok(()) };
         let Some(payload) = validator.receive(cx.io, probe, arrival)? else { return Ok(()) };
+        if let Some(path) = self.path.filter(|_| validator.step == Step::Short) {
+            throttle().note_arrival(path);
+        }
         validator.send(cx.io, payload)?;
 
         match validator.step.next() {
@@ -201,6 +244,12 @@ impl Server {
     }
 
     fn end_attempt(&mut self, cx: &mut Cx<'_>) {
+        let has_waited = std::mem::take(&mut self.has_waited);
+        let is_silent = matches!(self.state, State::Validating(PathValidator { step: Step::Short, .. }));
+        if let Some(path) = self.path.take().filter(|_| has_waited && is_silent) {
+            throttle().note_silence(path, cx.io.now);
+        }
+
         self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
         cx.io.end_validation(cx.core.key);
         cx.setup.engine = None;

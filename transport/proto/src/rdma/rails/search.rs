@@ -392,7 +392,7 @@ fn narrow<'a>(pool: &mut Vec<Known<'a>>, fits: impl Fn(&Known<'a>) -> bool) -> b
     has_any
 }
 
-fn hash(values: impl IntoIterator<Item = impl Hash>) -> u64 {
+pub(super) fn hash(values: impl IntoIterator<Item = impl Hash>) -> u64 {
     let mut hasher = DefaultHasher::new();
     values.into_iter().for_each(|value| value.hash(&mut hasher));
     hasher.finish()
