@@ -1,10 +1,11 @@
 //! Passes calls on to other servers without decoding them.
 //!
 //! The *caller* has made the call that this process serves, and the *worker* gets the call that this process makes for it. `passing` has
-//! the way of each kind of call, and `errors` decides what the caller learns of a failure.
+//! the way of each kind of call, and `errors` decides what the caller learns of a failure. `typed` serves gateways that decode their requests.
 
 mod errors;
 mod passing;
+mod typed;
 
 use std::sync::Arc;
 
@@ -23,9 +24,6 @@ const HOPS: &str = "ucrpc-hops";
 
 /// The most relays in a row. No honest path is that long, so a call that needs more is going round in a circle.
 const MAX_HOPS: u8 = 8;
-
-/// The metadata in which callers of gRPC and HTTP prove who they are.
-const CREDENTIALS: [&str; 3] = ["authorization", "proxy-authorization", "cookie"];
 
 /// The services that belong to a connection: tonic's tunnel, and the one with which a channel probes for brpc's protocol.
 const OF_THE_CONNECTION: [&str; 2] = ["ucrpc.Tunnel1", "ucrpc.Nobody"];
@@ -174,21 +172,16 @@ impl Channel {
     /// ```
     pub fn relay(&self, mut context: CallContext, message: Bytes) -> Call<Self, Relayed, Reply> {
         let request = Relayed { context: None, message: RawMessage(message) };
-        let mut call = Call::new(self.clone(), context.method().clone(), request).repeatable(false);
+        let mut call =
+            Call::new(self.clone(), context.method().clone(), request).repeatable(false).forward(&mut context);
         let options = &mut call.options;
         options.deadline = context.deadline();
-        options.metadata = context.metadata().without(is_credential);
-        options.attachment = context.take_attachment().into();
         options.log_id = context.log_id();
         options.trace = context.trace();
         options.request_id = context.shared_request_id();
         call.request.context = Some(context);
         call
     }
-}
-
-fn is_credential(key: &[u8]) -> bool {
-    CREDENTIALS.iter().any(|name| key.eq_ignore_ascii_case(name.as_bytes()))
 }
 
 /// Fails if the call in `context` may not be passed on. Otherwise counts this relay in the metadata for the worker.

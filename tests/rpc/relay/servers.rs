@@ -11,8 +11,12 @@ use super::worker::{Seen, Worker, call, raw};
 use super::{Messages, endless};
 use crate::bed::{Bed, Case, cases};
 
-pub const CASES: &[Case] =
-    cases![nested_calls_inherit_the_request_id, a_call_goes_to_its_chosen_server, errors_name_their_server];
+pub const CASES: &[Case] = cases![
+    nested_calls_inherit_the_request_id,
+    a_handler_passes_on_named_arrays_but_no_credentials,
+    a_call_goes_to_its_chosen_server,
+    errors_name_their_server
+];
 
 fn worker(bed: &Bed) -> (Server, Arc<Seen>) {
     let seen = Arc::<Seen>::default();
@@ -29,6 +33,20 @@ fn nested_calls_inherit_the_request_id(bed: &Bed) {
     assert_eq!(named.metadata().get("ids"), Some(r#"Some("r1") None, Some("own") None, Some("r1") None"#));
     let unnamed = ask().blocking().unwrap();
     assert_eq!(unnamed.metadata().get("ids"), Some(r#"None None, Some("own") None, None None"#));
+}
+
+fn a_handler_passes_on_named_arrays_but_no_credentials(bed: &Bed) {
+    let ((outer, seen), (inner, _)) = (worker(bed), worker(bed));
+    *seen.next.lock().unwrap() = Some(bed.channel(&inner).connect_lazy().unwrap());
+    let channel = bed.channel(&outer).connect_lazy().unwrap();
+    let forward = call::<_, RawMessage>(&channel, "Forward", raw("")).attachment(raw("arrays").0);
+    let entries = [("ucrpc-arrays", "[]"), ("tenant", "forged"), ("session", "s"), ("Cookie", "secret")];
+    let response =
+        entries.into_iter().fold(forward, |call, (key, value)| call.metadata(key, value)).blocking().unwrap();
+
+    let seen = ["ucrpc-arrays", "tenant", "session", "Cookie", "second"].map(|key| response.metadata().get(key));
+    assert_eq!(seen, [Some("[]"), Some("own"), Some("s"), None, Some(r#"[Some("[]"), None]"#)]);
+    assert_eq!(response.attachment(), "arrays");
 }
 
 fn a_call_goes_to_its_chosen_server(bed: &Bed) {

@@ -93,6 +93,17 @@ async fn serve(cx: &mut CallContext, message: Bytes, seen: &Arc<Seen>) -> Result
             }
             cx.response.metadata.insert("ids", ids.join(", "))?;
         }
+        "Forward" => {
+            let next = seen.next.lock().unwrap().clone().unwrap();
+            let echo = || call::<_, RawMessage>(&next, "Echo", raw(""));
+            let first = echo().metadata("tenant", "own").forward(cx).await?;
+            let second = echo().attachment_of(&first).await?;
+            cx.response.metadata = first.metadata().clone();
+            cx.response
+                .metadata
+                .insert("second", format!("{:?}", ["ucrpc-arrays", "tenant"].map(|key| second.metadata().get(key))))?;
+            cx.set_attachment(second.attachment().clone());
+        }
         "Open" => {
             *seen.stream.lock().unwrap() = Some(StreamOffer::from_context(cx)?.accept(cx, StreamConfig::default())?)
         }
