@@ -218,11 +218,11 @@ impl Span {
             (DiskKind::Memory, _) => return Some(self.clone().read(file)),
             (DiskKind::Local, _) if os::is_direct(file) => return None,
             (DiskKind::Local, Guard::None) => fetch()?,
-            // This thread must not wait for a write in progress, so it reads only a file in which none has begun for a while.
+            // This thread reads only a file in which no write has begun for a while, so it waits only for one that has stalled.
             (DiskKind::Local, _) if self.is_old_and_guarded() => {
+                os::await_writes(file);
                 match os::is_clean(file, &self.bytes) {
                     Some(true) if self.len() == version.size => fetch()?,
-                    // A dirty page may belong to a write that has stalled.
                     Some(true) | None if self.len() <= READ_AT_ONCE => {
                         fetch().filter(|first| fetch().is_some_and(|second| first[..] == second[..]))?
                     }
