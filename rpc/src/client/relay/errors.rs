@@ -15,6 +15,11 @@ pub(super) fn for_caller(status: Status) -> Status {
     let is_answer = matches!(status.origin(), Origin::Server | Origin::Handler);
     let is_unavailable = status.origin() == Origin::Connection || status.kind() == GrpcCode::Unavailable;
     let is_relay_refused = status.origin() == Origin::Server && status.code() == Code::ERPCAUTH;
+    if status.code() == Code::EMSGSIZE {
+        // The limits that these texts name are those of the second hop.
+        let text = format!("between a relay, as the client, and its server: {}", status.message());
+        return status.reworded(Code::EMSGSIZE, text);
+    }
     if is_answer && !is_unavailable && !is_relay_refused && status.kind() != GrpcCode::Internal {
         // Neither the worker nor the relay has failed, so the log needs no line.
         return status;
@@ -26,7 +31,7 @@ pub(super) fn for_caller(status: Status) -> Status {
         _ if is_unavailable && status.did_not_run() => shown.reworded(Code::EAGAIN, "a relay cannot reach its server"),
         _ if is_unavailable => shown.reworded(Code::EAGAIN, "a relay has lost its server, and the call may have run"),
         Code::ERPCTIMEDOUT => shown.reworded(Code::ERPCTIMEDOUT, "the server behind a relay did not answer in time"),
-        code @ (Code::EMSGSIZE | Code::EREQUEST) => shown.reworded(code, format!("at a relay: {}", status.message())),
+        Code::EREQUEST => shown.reworded(Code::EREQUEST, format!("at a relay: {}", status.message())),
         code => shown.reworded(code, "a relay could not pass the call on, and its log says why"),
     };
     shown.with_source(AtWorker(status))
