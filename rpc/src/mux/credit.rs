@@ -10,6 +10,7 @@
 pub(super) mod account;
 pub(super) mod link;
 pub(crate) mod outlet;
+pub(super) mod terms;
 mod tunnel;
 
 use std::sync::{Arc, MutexGuard, Weak};
@@ -17,8 +18,9 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::Dispatcher;
 
-use self::account::{Credit, Terms};
+use self::account::Credit;
 use self::outlet::Outlet;
+use self::terms::Terms;
 use super::core::{StreamCore, Streams, wake};
 use super::received::{AtLimit, Budget};
 use super::state::StreamState;

@@ -21,7 +21,7 @@ use slab::Slab;
 use ucrpc_transport::__private::{PerProcess, window::Reserve};
 use ucrpc_transport::{__private::Mutex, Dispatcher, Purpose};
 
-use super::credit::account::most_explained;
+use super::credit::terms::most_explained;
 use super::reading::Reading;
 use crate::wire::Segments;
 use crate::wire::pack::Contents;

@@ -6,8 +6,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use ucrpc_transport::Sender;
 
-use super::account::{Credit, SHORTEST, Terms};
+use super::account::{Credit, SHORTEST};
 use super::outlet::Outlet;
+use super::terms::Terms;
 use crate::mux::reading::Reading;
 use crate::mux::received::{AtLimit, Budget};
 use crate::tunnel::config::TunnelConfig;

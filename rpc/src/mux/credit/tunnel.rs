@@ -10,8 +10,9 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-use super::account::{CREDIT, Credit};
+use super::account::Credit;
 use super::link::Link;
+use super::terms::CREDIT;
 use crate::mux::core::{OpeningEnd, StreamCore, Streams};
 use crate::mux::received::FRAME_COST;
 use crate::wire::control::Control;
