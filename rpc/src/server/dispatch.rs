@@ -257,12 +257,15 @@ impl Admitted<'_> {
         cx: &mut Context<'_>,
     ) -> Option<Call> {
         let is_pooled = self.server.handlers.is_pooled(self.method.called);
-        self.start_on(is_pooled, &mut None, input, unread, ended, cx)
+        self.start_on::<false>(is_pooled, &mut None, input, unread, ended, cx)
     }
 
     /// Only a call that has waited for its start has a `booking` yet.
+    ///
+    /// `HAS_WAITED` gives each of the two callers its own instance. The compiler inlines the closure of `catch_unwind` only if that has one
+    /// call site, and a call of it would cost 50 instructions.
     #[inline(always)]
-    fn start_on(
+    fn start_on<const HAS_WAITED: bool>(
         &mut self,
         is_pooled: bool,
         booking: &mut Option<Booking>,
@@ -493,7 +496,7 @@ impl Queued {
             return None;
         }
         let is_pooled = is_packed || server.handlers.is_pooled(method.called);
-        call.start_on(is_pooled, &mut booking, &mut Some((context, message)), unread, ended, cx)
+        call.start_on::<true>(is_pooled, &mut booking, &mut Some((context, message)), unread, ended, cx)
     }
 }
 

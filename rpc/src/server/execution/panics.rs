@@ -24,12 +24,8 @@ pub(in crate::server) fn guard_handler(
     is_watched: bool,
     poll: impl FnOnce(),
 ) -> Result<(), Status> {
-    watchdog::watch(
-        is_watched.then_some(called),
-        #[inline(always)]
-        || catch_unwind(AssertUnwindSafe(poll)),
-    )
-    .map_err(|panic| panicked(server, Some(*called), &*panic))
+    watchdog::watch(is_watched.then_some(called), || catch_unwind(AssertUnwindSafe(poll)))
+        .map_err(|panic| panicked(server, Some(*called), &*panic))
 }
 
 /// Drops a handler that has not ended. A panic in its destructors must not harm other calls.
