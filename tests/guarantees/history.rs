@@ -90,6 +90,12 @@ impl History {
         self.harms.iter().filter(|(harm, time)| *harm == wanted && overlaps(time)).count()
     }
 
+    /// Returns true if the grace period of a stop has ended in this time. A call may begin just after the stop, and cross its GoAway.
+    fn outlasts_grace(&self, during: &Range<Duration>) -> bool {
+        let mut stops = self.harms.iter().filter(|(harm, _)| *harm == Harm::Stop);
+        stops.any(|(_, time)| (during.start..=during.end).contains(&(time.start + GRACE)))
+    }
+
     fn may_break(&self, during: &Range<Duration>) -> bool {
         self.has(Harm::Break, during) || self.has(Harm::Silence, during)
     }
@@ -141,7 +147,7 @@ impl History {
             Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
             // The handler of an upload may outlast the grace period.
-            Code::ELOGOFF if is_stopped && call.is_stream && call.during.end >= call.during.start + GRACE => true,
+            Code::ELOGOFF if call.is_stream && self.outlasts_grace(&call.during) => true,
             // A refusal is repeated, unless the policy forbids that, or a later call may have run.
             Code::ELOGOFF if call.refusals > 0 => {
                 let has_later = self.calls.get(number + 1).is_some_and(|it| it.during.start <= call.during.end);
