@@ -48,7 +48,6 @@ struct Version {
     size: u64,
     modified: Option<SystemTime>,
     status_changed: Option<SystemTime>,
-    links: u64,
     inode: u64,
 }
 
@@ -59,7 +58,6 @@ impl Version {
             size: metadata.len(),
             modified: metadata.modified().ok(),
             status_changed: UNIX_EPOCH.checked_add(since_epoch),
-            links: metadata.nlink(),
             inode: metadata.ino(),
         }
     }
@@ -249,10 +247,10 @@ impl Span {
         self.is_past_tick() && self.version.is_some_and(|version| !os::may_write_by_mapping(version.inode))
     }
 
-    /// Returns true if the file still has the size and the times with which the reading began. The loss of a name explains a new status time.
+    /// Returns true if the file still has the size and the times with which the reading began.
     pub(super) fn is_current(&self, file: &File) -> bool {
         let (Some(first), Ok(now)) = (self.version, Version::now(file)) else { return false };
-        !now.shows_write_since(first) && (now.status_changed == first.status_changed || now.links < first.links)
+        !now.shows_write_since(first) && now.status_changed == first.status_changed
     }
 
     fn fetch(&self, file: &File) -> Result<Memory, Status> {
