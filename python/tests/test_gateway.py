@@ -124,10 +124,12 @@ def test_a_relay_tells_an_empty_file_from_a_missing_attachment(tmp_path: Path) -
 
 
 def test_a_limit_of_the_gateways_channel_is_not_blamed_on_the_caller() -> None:
-    with serve(Worker("w" * (1 << 20))) as worker:
-        with ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(worker.address, max_message=1 << 16)) as gateway:
-            with pytest.raises(ucrpc.ResourceExhausted, match="a relay, as the client"):
-                proxy(gateway.address).who()
+    with (
+        serve(Worker("w" * (1 << 20))) as worker,
+        ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(worker.address, max_message=1 << 16)) as gateway,
+        pytest.raises(ucrpc.ResourceExhausted, match="a relay, as the client"),
+    ):
+        proxy(gateway.address).who()
 
 
 def test_a_caller_that_leaves_cancels_the_worker() -> None:
