@@ -145,7 +145,11 @@ fn finish_says_whether_all_messages_have_arrived(bed: &Bed) {
             let (mut writer, reader) = open(client_writes).await;
             reader.close();
             let was_sent = writer.send(Bytes::new()).await.is_ok();
-            assert_eq!(writer.finish().await.err().map(|status| status.code()), was_sent.then_some(Code::ECLOSE));
+            match writer.finish().await {
+                Ok(()) => assert!(!was_sent, "the message is lost"),
+                // A send that has failed while it waited for the connection has lost its message too.
+                Err(status) => assert_eq!(status.code(), Code::ECLOSE),
+            }
 
             let (writer, reader) = open(client_writes).await;
             drop(reader);
