@@ -8,7 +8,7 @@ const PLAIN: &str = "adler2 anyhow async-task atomic-waker base16ct bitflags blo
     futures-core futures-sink getrandom hmac hybrid-array ipnet itertools libc libloading linux-raw-sys \
     log lz4_flex md-5 memchr miniz_oxide mio once_cell pin-project-lite proc-macro2 prost prost-derive prost-types \
     quote rustc-hash rustix sha2 simd-adler32 slab snap socket2 syn thiserror thiserror-impl tokio tracing \
-    tracing-attributes tracing-core typenum ucrpc ucrpc-proto ucrpc-rpc ucrpc-transport ucrpc-ucx-sys \
+    tracing-attributes tracing-core twox-hash typenum ucrpc ucrpc-proto ucrpc-rpc ucrpc-transport ucrpc-ucx-sys \
     unicode-ident zlib-rs";
 /// What health checks, metrics and pages add.
 const PAGES: &str = "bytesize comfy-table fnv hex http http-body http-body-util httparse httpdate hyper itoa lazy_static lock_api \
