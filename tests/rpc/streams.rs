@@ -123,7 +123,16 @@ fn finish_says_whether_all_messages_have_arrived(bed: &Bed) {
     let channel = bed.channel(&server).max_streams(1).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     let open = async |client_writes| {
-        let (_, own) = client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await.unwrap();
+        // A stream frees its slot just after it has woken its tasks.
+        let began = std::time::Instant::now();
+        let own = loop {
+            match client.echo(EchoRequest::default()).open_stream(StreamConfig::default()).await {
+                Err(status) if status.code() == Code::ELIMIT && began.elapsed() < testkit::wait::CALL_TIMEOUT => {
+                    std::thread::yield_now();
+                }
+                opened => break opened.unwrap().1,
+            }
+        };
         let peer = accepted.recv().unwrap();
         if client_writes { (own, peer) } else { (peer, own) }
     };
