@@ -291,7 +291,7 @@ def test_a_wrong_description_fails_one_call(client: ProbeClient, description: st
     )()
     request.metadata = [(b"ucrpc-arrays", description.encode())]
     request.send = [bytes(8)]
-    request.source_file = request.target_file = request.idle_timeout = None
+    request.source_file = request.target_file = request.idle_timeout = request.server = request.request_id = None
     with pytest.raises(ucrpc.InvalidArgument, match="array"):
         client.channel._reopen().call("probe.Probe/Echo", b"", request, None).wait()
     assert echo(client, b"a") == ord("a")
