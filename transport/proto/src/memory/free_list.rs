@@ -51,7 +51,7 @@ pub fn boxed_with<T>(make: impl FnOnce() -> T) -> Pin<Box<T>> {
 }
 
 /// Drops a value, and keeps its memory for [`boxed`].
-#[inline(always)]
+#[inline]
 pub fn recycle<T: ?Sized>(value: Pin<Box<T>>) {
     let layout = Layout::for_value(&*value);
     // SAFETY: the value is dropped where it is, before its memory is used again.
