@@ -59,8 +59,8 @@ const LONGEST: u64 = i32::MAX as u64;
 /// The time for which [`snapshot`] holds up an event loop. A disk with platters needs about 10 ms for a seek, and this long for 32 MiB.
 const LOOP_WAIT: Duration = Duration::from_millis(200);
 
-/// The same for a block of a file that is in use. The next write to any of its blocks would fail a late read, so only a disk that hangs is
-/// given up.
+/// Replaces [`LOOP_WAIT`] for a block of a file that was written recently. A write to any other block would fail a late read, so the loop
+/// stops waiting only if the disk seems to hang.
 const STORE_WAIT: Duration = Duration::from_secs(3);
 
 /// Bytes of a file that are still to be read.

@@ -40,7 +40,7 @@ pub(super) struct Request {
     pub(super) messages: Vec<Bytes>,
     /// How many requests a stream has. They take turns among the `messages`.
     pub(super) count: u32,
-    /// After so many responses, a stream is cancelled.
+    /// The number of responses after which a stream is cancelled.
     pub(super) max_responses: Option<u32>,
     pub(super) attachment: Bytes,
     pub(super) metadata: Metadata,

@@ -102,7 +102,7 @@ fn has_own_pages(system: u32) -> bool {
     LOCAL.contains(&system) && system != OVERLAYFS
 }
 
-/// Whether no page of the range is dirty. `None` if the kernel does not tell, as newer ones do only to a user who owns or may write the file.
+/// Returns true if the range has no dirty page, or `None` if that is unknown. Newer kernels tell only a user who owns or may write the file.
 pub fn is_clean(file: &File, range: &Range<u64>) -> Option<bool> {
     fs::fstatfs(file).ok().filter(|it| has_own_pages(it.f_type as u32))?;
     let (range, mut counts) = ([range.start, range.end - range.start], [0_u64; 5]);
