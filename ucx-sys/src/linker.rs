@@ -94,7 +94,8 @@ struct Image {
 impl Image {
     fn new() -> Option<Self> {
         let segment = |p_type, offset: usize, size: usize, p_align| {
-            let (at, size, p_flags) = (offset as u64, size as u64, libc::PF_R | libc::PF_W);
+            let (at, size) = (offset as u64, size as u64);
+            let p_flags = libc::PF_R | libc::PF_W;
             Elf64_Phdr {
                 p_type,
                 p_flags,

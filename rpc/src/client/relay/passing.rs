@@ -119,7 +119,9 @@ async fn pass_messages(
         served.send(context, opened.receive::<RawMessage>()).await?;
     } else {
         let (sending, replies): (_, Streaming<RawMessage>) = opened.split(served.requests::<RawMessage>());
-        let (mut answering, mut sending, mut has_sent) = (pin!(served.send(context, replies)), pin!(sending), false);
+        let mut answering = pin!(served.send(context, replies));
+        let mut sending = pin!(sending);
+        let mut has_sent = false;
         // The replies come first, because their first poll opens the caller's stream with the worker's metadata.
         let answered = poll_fn(|cx| {
             let answered = answering.as_mut().poll(cx);

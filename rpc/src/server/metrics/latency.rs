@@ -89,7 +89,8 @@ impl Calls {
         let succeeded = durations.count();
         self.failed.add_to(&mut durations);
         let (failed, total) = (errors.values().sum(), durations.total());
-        let (service, method, first_messages) = (self.service, self.method, self.first_messages.snapshot());
+        let (service, method) = (self.service, self.method);
+        let first_messages = self.first_messages.snapshot();
         MethodLatency { service, method, succeeded, failed, errors, total, durations, first_messages }
     }
 }

@@ -52,7 +52,9 @@ struct Outcome {
 /// takes `handshake`.
 fn simulate(subnets: &[u8], hosts: &[Host], handshake: Duration, outage: Duration, random: &mut Rng) -> Outcome {
     let start = Instant::now();
-    let (mut topologies, mut histories, mut waiting) = (Vec::new(), Vec::new(), Vec::new());
+    let mut topologies = Vec::new();
+    let mut histories = Vec::new();
+    let mut waiting = Vec::new();
     for (host, clients) in hosts.iter().enumerate() {
         let mut topology = in_subnets(subnets, subnets);
         topology.client.list.iter_mut().for_each(|port| port.name += &host.to_string());
@@ -65,7 +67,9 @@ fn simulate(subnets: &[u8], hosts: &[Host], handshake: Duration, outage: Duratio
         topologies.push(topology);
     }
 
-    let (mut throttle, mut failures, mut now) = (Throttle::default(), Vec::new(), start);
+    let mut throttle = Throttle::default();
+    let mut failures = Vec::new();
+    let mut now = start;
     while waiting.iter().any(|channel| !hosts[channel.host].is_broken) {
         let at = (0..waiting.len()).min_by_key(|at| waiting[*at].next).expect("a channel");
         let Channel { host, process, next, attempt } = waiting.swap_remove(at);
