@@ -54,9 +54,19 @@ class Engine:
     def hold(self, then: str) -> set[int]:
         self.begun.append("hold")
         assert self.released.wait(PATIENCE)
-        if then == "load":
-            self.own.load(7, model(7))
         return set(self.own.read()) if then == "read" else steps_in(self.state)
+
+    def reload(self, allows: bool) -> set[int]:
+        with ucrpc.context().allow_loads() if allows else contextlib.nullcontext():
+            self.own.load(7, model(7))
+        return steps_in(self.state)
+
+    def start_load(self) -> set[int]:
+        before = steps_in(self.state)
+        with ucrpc.detached():
+            self.loading = ucrpc.future(self.own.load, 7, model(7))
+        assert self.released.wait(PATIENCE)
+        return before | steps_in(self.state)
 
     def poll(self, after: int) -> set[int]:
         with ucrpc.context().allow_loads():
@@ -117,6 +127,14 @@ class AsyncEngine(Engine):
 
     async def hold(self, then: str) -> set[int]:  # type: ignore[override]
         return await asyncio.to_thread(super().hold, then)
+
+    async def reload(self, allows: bool) -> set[int]:  # type: ignore[override]
+        with ucrpc.context().allow_loads() if allows else contextlib.nullcontext():
+            await asyncio.to_thread(self.own.load, 7, model(7))
+        return steps_in(self.state)
+
+    async def start_load(self) -> set[int]:  # type: ignore[override]
+        return await asyncio.to_thread(super().start_load)
 
     async def poll(self, after: int) -> set[int]:  # type: ignore[override]
         with ucrpc.context().allow_loads():
@@ -426,7 +444,27 @@ def test_a_handler_may_call_its_own_server(kind: str) -> None:
         assert (holding.result(), loading.result()) == ({0}, None)
 
         assert remote.load_and_read(model(2)) == {2}
-        assert remote.hold("load") == {7}
+        assert remote.reload(allows=True) == {7}
+
+
+@KINDS
+@pytest.mark.usefixtures("patient")
+def test_a_load_waits_for_the_handler_that_has_started_it(kind: str) -> None:
+    with serving(kind) as (engine, remote, server):
+        starting = ucrpc.future(remote.start_load)
+        gate: Any = server._plan._gate
+        until(lambda: gate._nested or gate._queue or engine.step)
+        engine.released.set()
+        assert (starting.result(), engine.loading.result(), remote.read()) == ({0}, None, {7})
+
+
+@KINDS
+def test_a_load_fails_if_its_own_handler_keeps_it_out(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_ownership, "PATIENCE", 0.01)
+    with serving(kind) as (_, remote, _):
+        with pytest.raises(ucrpc.FailedPrecondition, match=r"Engine/reload.*allow_loads"):
+            remote.reload(allows=False)
+        assert remote.read() == {0}
 
 
 @KINDS

@@ -394,7 +394,8 @@ class Relay:
         return page_of(2)
 
     def forward(self) -> Array:
-        self.fetch()
+        with ucrpc.context().allow_loads():
+            self.fetch()
         return page_of(3)
 
 

@@ -9,10 +9,11 @@ other calls are *readers*, and run side by side. Calls enter in the order of the
 
 A load waits for every reader that is inside. Reading an array leaves no trace, so a handler that waits for an event
 looks exactly like one that has read half of its result and waits for a device. Only `allow_loads` tells them apart.
+That includes a handler which has made the load itself, because it may go on reading while the load runs.
 """
 
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Protocol
 
 from .. import _native
@@ -107,6 +108,12 @@ class Gate:
                 self._readers.add(load)
                 self._advance()
 
+    def cause_inside(self, load: Visitor) -> Visitor | None:
+        """The reader that has made this load and still keeps it out, if there is one."""
+        with self._lock:
+            causes = (it for it in self._readers if load.request.is_caused_by(it.request))
+            return None if load.is_inside else next(causes, None)
+
     def break_deadlock(self, load: Visitor) -> set[str]:
         """Removes what may be waiting for a load that has waited for long. Returns the new ones of its obstacles.
 
@@ -114,15 +121,15 @@ class Gate:
         """
         with self._lock:
             if not self._loads and load is next(iter(self._nested or self._queue), None):
-                if all(it.is_intercepted for it in self._obstacles()):
-                    for reader in list(self._obstacles()):
-                        self._readers.remove(reader)
+                if all(it.is_intercepted for it in self._readers):
+                    for reader in self._readers:
                         reader.is_inside = reader.is_intercepted = False
+                    self._readers.clear()
                     self._advance()
                 else:
                     for reader in [it for it in self._queue if not it.is_load]:
                         self._admit(reader, self._queue)
-            paths = set() if load.is_inside else {it.path for it in self._loads or self._obstacles()} - self._reported
+            paths = set() if load.is_inside else {it.path for it in self._loads or self._readers} - self._reported
             self._reported |= paths
             return paths
 
@@ -145,15 +152,7 @@ class Gate:
     def _is_free_for(self, visitor: Visitor) -> bool:
         if self._loads and (self._writer is not None or not visitor.request.is_caused_by(self._loads[-1].request)):
             return False
-        return not visitor.is_load or next(self._obstacles(), None) is None
-
-    def _obstacles(self) -> Iterator[Visitor]:
-        """The readers for which a load must wait."""
-        return (it for it in self._readers if not self._has_pending_load(it))
-
-    def _has_pending_load(self, reader: Visitor) -> bool:
-        """Returns true if the handler of `reader` has made a call that is a load, for which it presumably waits."""
-        return any(it.is_load and it.request.is_caused_by(reader.request) for it in (*self._nested, *self._loads))
+        return not visitor.is_load or not self._readers
 
     def _admit(self, visitor: Visitor, queue: dict[Visitor, Callable[[], object]]) -> None:
         if visitor.is_load:

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Itera
 from typing import Any, TypeAlias, TypeVar
 
 from .. import _native
-from .._core._errors import Unavailable
+from .._core._errors import FailedPrecondition, Unavailable
 from .._core._logging import log
 from .._core._reactor import call_on
 from .._payload import _ownership
@@ -31,6 +31,7 @@ _LOOK_AGAIN = 0.05
 
 _REMEDY = "a handler that does not use those arrays while it waits must wait inside `with cx.allow_loads():`"
 _LONG_WAIT = f"%s is waiting for a call of %s, which may be using the server's arrays, and so are new calls: {_REMEDY}"
+_OWN_LOAD = "the handler of %s may be using the arrays that its call would fill: call inside `with cx.allow_loads():`"
 _TWO_VERSIONS = f"a load has changed the server's arrays in the middle of the requests for %s: {_REMEDY}"
 
 
@@ -125,6 +126,9 @@ class Permit(Visitor):
         while not self.is_inside:
             await pause()
             if self.is_load and time.monotonic() > due:
+                if cause := self._gate.cause_inside(self):
+                    # That handler is probably waiting for this load, and both would wait until their deadlines.
+                    raise FailedPrecondition(_OWN_LOAD % cause.path)
                 patience *= 2
                 due = time.monotonic() + patience
                 for path in self._gate.break_deadlock(self):
