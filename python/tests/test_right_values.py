@@ -493,6 +493,11 @@ def test_a_receiver_that_reads_no_notes_refuses_the_classes_that_need_them() -> 
         json.loads(message[_native.text_start(message) :])
     assert json.loads(typed.encode_result(Timer(1), False)[0]) == {"ms": 1000}
 
+    # A caller with `into` asks for no packed values.
+    message, _ = typed.encode_result([Image(np.ones(1))], False)
+    with pytest.raises(json.JSONDecodeError):
+        json.loads(message[_native.text_start(message) :])
+
 
 @pytest.mark.usefixtures("size")
 @pytest.mark.parametrize("is_intercepted", [False, True])

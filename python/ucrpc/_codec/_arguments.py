@@ -345,14 +345,15 @@ class _Slot:
             self.watches_sending, self.watches_receiving = validation.watches_sending, validation.watches_receiving
         return self._validation
 
-    def encode(self, value: Any, packs: bool) -> tuple[bytes, dict[str, Array]]:
+    def encode(self, value: Any, packs: bool, is_item: bool = False) -> tuple[bytes, dict[str, Array]]:
         """Encodes a value that is a whole message. Raises `Malformed` if it would arrive as another one."""
         message, arrays, has_other_keys, classes = _native.encode(value, simplifier, key_text, packs)
         if self.watches_sending:
             self.validation.sending(value, has_other_keys, classes)
         if classes and _notes.are_needed(classes, self.validation.labels):
             message = _notes.add(message, {"": value})
-            if packs and _notes.are_binding(classes):
+            # A typed caller asks for packed values unless it receives arrays with `into`.
+            if (packs or (arrays and not is_item)) and _notes.are_binding(classes):
                 message = _json.mark_binding(message)
         return message, arrays
 
@@ -378,7 +379,7 @@ class _Slot:
     def encode_item(self, item: Any, packs: bool) -> Encoded:
         if type(item) is self._arrow:
             return b"", _arrow.write(item)
-        message, arrays = self.encode(item, packs)
+        message, arrays = self.encode(item, packs, True)
         return _json.to_item(message, arrays) if arrays else message
 
     def decode_item(self, item: _native.Unread, max_repeated: float, check: Callable[[bytes], object] = len) -> Any:

@@ -4,6 +4,7 @@ The hook of a record runs, so that its checks hold. Then each field that it has 
 Any other difference fails the call. That includes the work of a model's validators, which no peer can undo.
 """
 
+import collections
 import dataclasses
 import functools
 import typing
@@ -15,14 +16,13 @@ import numpy as np
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _values
-from ._digests import digest_of
+from ._digests import blank_of, digest_of
 from ._members import (
     ABSENT,
     NATIVE,
     Pair,
     are_equal_scalars,
     attributes_of,
-    blank_of,
     fields_of,
     has_form,
     label_of,
@@ -272,7 +272,9 @@ class _Arrival:
             return None
         sort = sort_of(type(got))
         if note.state:
-            state = fields_of(got) | attributes_of(got) if sort in ("record", "model") else {}
+            state = fields_of(got) if sort in ("record", "model") else {}
+            if sort in ("record", "model") or type(got) is collections.defaultdict:
+                state |= attributes_of(got)
             for name, blank in note.state.items():
                 if name not in state or blank_of(type(got), name, state[name]) != blank:
                     return lost_attribute(note.label, name)

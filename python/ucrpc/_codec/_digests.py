@@ -1,13 +1,20 @@
 """Hashes a value whose form in JSON does not show whether it has arrived equal: a set, or the input of a serializer.
 
-The receiver can test guesses against a digest. So none leaves unless the JSON has all that went into it.
+The receiver can test guesses against a digest. So none leaves unless the JSON has all that went into it, or it is that
+of a default which the class declares. Attributes that do not travel have a word in place of a digest.
 """
 
 import base64
+import collections
 import contextlib
 import enum
+import functools
 import hashlib
 import json
+import logging
+import re
+import threading
+import types
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,9 +23,64 @@ import numpy as np
 from .._arrays import _device, _ndarrays
 from .._arrays._layout import Malformed
 from . import _values
-from ._members import NATIVE, array_of, fields_of, label_of, sort_of, state_of
+from ._members import NATIVE, array_of, attributes_of, fields_of, label_of, sort_of
+from ._records import lost_attribute
+from ._type_tree import is_model
 
 _LENGTH = 8
+
+_MAY_BE_BLANK = NATIVE | {list, tuple, dict, set, frozenset, collections.deque, collections.OrderedDict}
+_LOCKS = (type(threading.Lock()), type(threading.RLock()))
+
+
+def state_of(value: Any, fields: dict[str, Any] | None = None) -> dict[str, str]:
+    """Describes the result of `attributes_of`, and those `fields` of `value` that do not travel.
+
+    Raises `Malformed` unless all are blank. Whatever would let the receiver compare others would give them away.
+    """
+    state, attributes = {}, attributes_of(value)
+    for name, it in (attributes | fields if fields else attributes).items():
+        if not (blank := blank_of(type(value), name, it)):
+            raise Malformed(lost_attribute(type(value).__name__, name))
+        state[name] = blank
+    return state
+
+
+def blank_of(owner: Any, name: str, value: Any) -> str | None:
+    """A word for an attribute that says nothing about its instance: it is empty, a lock, or what its class declares.
+
+    Two attributes have the same word only if they are equal, even if the peer's class declares another default.
+    """
+    kind = type(value)
+    if kind in _MAY_BE_BLANK and not value:
+        limit = value.maxlen if kind is collections.deque else None
+        return kind.__name__ if limit is None else f"deque of {limit}"
+    if kind in _LOCKS:
+        return "lock"
+    if owner is collections.defaultdict:
+        return _name_of(value)
+    declared = is_model(owner) and (owner.__private_attributes__.get(name) or owner.__pydantic_fields__.get(name))
+    if declared and type(declared.default) is kind and _values.are_equal(value, declared.default):
+        return (_cached_word if kind in NATIVE else _word_for_default)(value)
+    return None
+
+
+def _word_for_default(default: Any) -> str | None:
+    if hasattr(default, "get_secret_value"):
+        return None
+    try:
+        return f"{type(default).__name__} {digest_of(default)}"
+    except RecursionError:
+        return None
+
+
+_cached_word = functools.lru_cache(maxsize=1024, typed=True)(_word_for_default)
+
+
+def _name_of(value: Any) -> str | None:
+    """The name of a class or a function, unless several can share it, as lambdas and closures do."""
+    is_function = isinstance(value, types.FunctionType) and not (value.__closure__ or value.__name__ == "<lambda>")
+    return value.__qualname__ if is_function or isinstance(value, type) else None
 
 
 def digest_of(value: Any) -> str:
@@ -67,8 +129,12 @@ def _contents(value: Any) -> tuple[str | None, dict[str, Any]]:
     """The text and the attributes of any other object. It needs no text if it consists of its attributes."""
     if isinstance(value, enum.Enum):
         return value.name, {}
+    if name := value.name if isinstance(value, logging.Logger) else _name_of(value):
+        return name, {}
     kind: Any = type(value)
-    if kind.__new__ is not object.__new__:
+    if kind is re.Pattern:
+        return f"{value.pattern!r} {value.flags}", {}
+    if kind.__new__ is not object.__new__ or not (kind.__dictoffset__ or hasattr(kind, "__slots__")):
         return str(value), {} if callable(value) else getattr(value, "__dict__", {})
     state: Any = object.__getstate__(value)
     return None, (state[0] or {}) | state[1] if type(state) is tuple else state or {}

@@ -69,7 +69,7 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
 
 
 def mark_binding(message: bytes) -> bytes:
-    """Makes a message unreadable for a receiver of packed values that would ignore its notes."""
+    """Makes a message unreadable for a receiver that would ignore its notes."""
     start = _native.text_start(message)
     return b"".join([message[:start] or _PACKED + bytes(8), _BINDING, message[start:]])
 

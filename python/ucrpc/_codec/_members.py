@@ -4,7 +4,6 @@ import collections
 import enum
 import functools
 import pathlib
-import threading
 from collections.abc import Callable, Mapping, Set
 from typing import Any, Literal, TypeAlias
 
@@ -14,9 +13,8 @@ from .._arrays import _arrow, _ndarrays
 from .._arrays._cursor import have_same_bytes
 from .._arrays._device import OnDevice
 from .._arrays._dtypes import Array
-from .._arrays._layout import Malformed
 from . import _values
-from ._records import caches_of, lost_attribute, reader_of
+from ._records import caches_of, reader_of
 from ._type_tree import is_model, is_record, is_root_model
 
 Sort: TypeAlias = Literal["json", "array", "scalar", "list", "set", "dict", "record", "model"]
@@ -28,9 +26,6 @@ Pair: TypeAlias = tuple[Any, Any, Any]
 NATIVE = frozenset([str, bytes, int, float, bool, type(None)])
 ABSENT: Any = object()
 """Stands for a member that only the form in JSON has."""
-
-_MAY_BE_BLANK = NATIVE | {list, tuple, dict, set, frozenset, collections.deque, collections.OrderedDict}
-_LOCKS = (type(threading.Lock()), type(threading.RLock()))
 
 
 def _sort_of(kind: Any) -> Sort:
@@ -65,37 +60,14 @@ def label_of(kind: Any) -> str:
 
 
 def attributes_of(value: Any) -> dict[str, Any]:
-    """The state of a record or a model that is not in its fields."""
+    """The state of a record or a model that is not in its fields, or the factory of a `defaultdict`."""
     kind: Any = type(value)
+    if kind is collections.defaultdict:
+        return {"default_factory": value.default_factory}
     if sort_of(kind) == "record":
         return reader_of(kind).attributes(value)
     private, state, expected = value.__pydantic_private__ or {}, vars(value), _expected_in(kind)
     return private if expected.issuperset(state) else {k: v for k, v in state.items() if k not in expected} | private
-
-
-def state_of(value: Any, fields: dict[str, Any] | None = None) -> dict[str, str]:
-    """Describes the attributes of a record or a model, and those of its `fields` that do not travel.
-
-    Raises `Malformed` unless all are blank. Whatever would let the receiver compare others would give them away.
-    """
-    state, attributes = {}, attributes_of(value)
-    for name, it in (attributes | fields if fields else attributes).items():
-        if not (blank := blank_of(type(value), name, it)):
-            raise Malformed(lost_attribute(type(value).__name__, name))
-        state[name] = blank
-    return state
-
-
-def blank_of(owner: Any, name: str, value: Any) -> str | None:
-    """A word for an attribute that says nothing about its owner: it is empty, a lock, or a model's declared default."""
-    kind = type(value)
-    if kind in _MAY_BE_BLANK and not value:
-        return kind.__name__
-    if kind in _LOCKS:
-        return "lock"
-    if is_model(owner) and (declared := owner.__private_attributes__.get(name) or owner.__pydantic_fields__.get(name)):
-        return "default" if type(declared.default) is kind and _values.are_equal(value, declared.default) else None
-    return None
 
 
 @functools.lru_cache(maxsize=1024)

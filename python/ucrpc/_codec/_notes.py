@@ -3,6 +3,7 @@
 The notes follow the JSON as white space, which `docs/internals/wire-format.md` defines. Most messages have none.
 """
 
+import collections
 import enum
 import functools
 import zlib
@@ -14,7 +15,7 @@ import msgspec
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _json, _values
-from ._digests import digest_of, is_shown
+from ._digests import digest_of, is_shown, state_of
 from ._members import (
     ABSENT,
     NATIVE,
@@ -25,7 +26,6 @@ from ._members import (
     label_of,
     pairs_of,
     sort_of,
-    state_of,
 )
 from ._pydantic_models import restorer_of
 from ._type_tree import has_hook
@@ -150,7 +150,10 @@ def _of_value(value: Any) -> Note | None:
     if sort in ("json", "array", "scalar"):
         return _note(value, sort, {})
 
-    if sort != "model":
+    if kind is collections.defaultdict:
+        # The encoder has let it pass, so it has no factory or lies in a model that can make one.
+        form = dict(value)
+    elif sort != "model":
         form = value if kind is list or kind is dict else _values.simplifier(kind)(value)
     elif restorer_of(kind).dumps_its_fields:
         form = {name: it for name, it in vars(value).items() if name in kind.__pydantic_fields__}
@@ -204,7 +207,9 @@ def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
     is_own_form = sort == "json" and (isinstance(value, str | int | float) or not isinstance(value, enum.Enum))
     if is_own_form or sort == "array" or (kind in (list, dict) and not (members or keys)):
         return None
-    return Note(sort, label_of(kind), members=members, digest=digest_of(value) if sort == "set" else "", keys=keys)
+    state = state_of(value) if kind is collections.defaultdict and value.default_factory is not None else {}
+    digest = digest_of(value) if sort == "set" else ""
+    return Note(sort, label_of(kind), members=members, state=state, digest=digest, keys=keys)
 
 
 def labels_of_keys(keys: Iterable[Any]) -> list[str]:

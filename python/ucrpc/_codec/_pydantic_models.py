@@ -1,5 +1,6 @@
 """Makes pydantic's models of their form in JSON, which has the names of the fields and never their aliases."""
 
+import collections
 import functools
 import inspect
 import sys
@@ -61,13 +62,16 @@ class Restorer:
         self.runs_code = self.has_validators or any(map(has_hook, self.classes))
 
         has_privates = any(it.__private_attributes__ for it in self.classes if is_model(it))
-        excludes = any(it.get("serialization_exclude") is True for it in nodes)
+        self.makes_factories = bool(Search(self.tree, lambda it: it.kind is collections.defaultdict))
+        """pydantic gives such a field the factory that its annotation suggests, which may not be the sender's."""
+        excludes = any(it.get("serialization_exclude") is True or "serialization_exclude_if" in it for it in nodes)
         edits_text = any(it.get(key) is True for it in nodes for key in _EDITS_OF_TEXT)
         # An extra field can have the name of a field with an alias.
         may_collide = bool(aliases) and any(it.get("extra_fields_behavior") == "allow" for it in nodes)
         self.may_change = self.runs_code or has_privates or excludes or "union" in kinds or edits_text or may_collide
+        self.may_change |= self.makes_factories
 
-        has_more = any("serialization" in it or "serialization_exclude_if" in it for it in nodes)
+        has_more = any("serialization" in it for it in nodes)
         has_more |= any(it.get("extra_fields_behavior") == "allow" or it.get("root_model") is True for it in nodes)
         is_overridden = model.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
         self.dumps_its_fields = not (has_more or excludes or is_overridden)

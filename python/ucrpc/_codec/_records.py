@@ -77,6 +77,8 @@ reader_of = functools.lru_cache(maxsize=1024)(Reader)
 
 
 def lost_attribute(owner: str, name: str) -> str:
+    if owner == "defaultdict":
+        return "a defaultdict would lose its factory: send dict(value)"
     return f"the attribute {name!r:.80} of {owner:.80} does not travel: make it a field or a cached_property"
 
 

@@ -29,7 +29,7 @@ from .._arrays._device import OnDevice, Unfilled
 from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from . import _json, _unset
-from ._pydantic_models import restorer_of
+from ._pydantic_models import Restorer, restorer_of
 from ._records import caches_of, lost_attribute, reader_of
 from ._type_tree import has_hook, is_model, is_record
 from ._unset import NOTHING, Unset
@@ -39,6 +39,15 @@ _BYTES = (bytes, bytearray, memoryview)
 _UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 # Sequences that do not travel as lists. The items of a `UserString` are again such strings, without end.
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
+
+# The attributes in which the containers of `collections` keep their items. An `OrderedDict` of torch's `state_dict` has
+# the versions of its modules, which `load_state_dict` needs only to convert old checkpoints.
+_STORAGE: dict[type, set[str]] = {
+    collections.UserDict: {"data"},
+    collections.UserList: {"data"},
+    collections.ChainMap: {"maps"},
+    collections.OrderedDict: {"_metadata"},
+}
 
 # NumPy's scalars, and the types of Python that they travel as.
 _NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}
@@ -109,13 +118,15 @@ def simplifier(kind: Any) -> Callable[[Any], Any]:
 
     if kind.__dictoffset__ and _is_named(kind):
         return _items_of_tuple
+    if kind.__module__ == "collections" and not _is_named(kind):
+        return _only_items
     return _refuse_container if _is_own_container(kind) else dict if issubclass(kind, Mapping) else list
 
 
 @functools.lru_cache(maxsize=1024)
 def may_lose_its_class(kind: Any) -> bool:
     """Returns true for a container that is refused unless it is only its items."""
-    return simplifier(kind) in (_refuse_container, _items_of_tuple)
+    return simplifier(kind) in (_refuse_container, _items_of_tuple, _only_items)
 
 
 def _is_own_container(kind: Any) -> bool:
@@ -155,6 +166,21 @@ def _items_of_tuple(value: Any) -> list[Any]:
     return list(value)
 
 
+def _only_items(value: Any) -> dict[Any, Any] | list[Any]:
+    """For a container of the module `collections`, which can have attributes, a factory or a limit."""
+    kind = type(value)
+    if kind is collections.defaultdict and value.default_factory is not None:
+        raise Malformed(lost_attribute(kind.__name__, "default_factory"))
+    if kind is collections.deque and value.maxlen is not None:
+        raise Malformed("a deque would lose its maxlen: send list(value)")
+    base = dict if isinstance(value, Mapping) else list
+    if lost := getattr(value, "__dict__", {}).keys() - _STORAGE.get(kind, ()):
+        raise Malformed(
+            f"the attribute {min(lost)!r:.80} of {kind.__name__} does not travel: send {base.__name__}(value)"
+        )
+    return base(value)
+
+
 def _time_text(time: datetime.datetime | datetime.time) -> str:
     """The text has an offset in whole minutes or none, and cannot say which pass of a repeated hour it means."""
     if time.tzinfo is None:
@@ -176,7 +202,7 @@ def _to_builtins(value: Any) -> Any:
 def _dumper(kind: Any) -> Callable[[Any], Any]:
     """Calls the serializer directly unless the class overrides `model_dump`, which would double the time."""
     overrides = kind.model_dump is not sys.modules["pydantic.main"].BaseModel.model_dump
-    opener = _unset.opener(lambda value: reader_of(value.__class__).whole(value), _checker(restorer_of(kind).classes))
+    opener = _unset.opener(lambda value: reader_of(value.__class__).whole(value), _checker(restorer_of(kind)))
 
     def dump(model: Any) -> Any:
         to_python = kind.model_dump if overrides else kind.__pydantic_serializer__.to_python
@@ -187,7 +213,7 @@ def _dumper(kind: Any) -> Callable[[Any], Any]:
     return dump
 
 
-def _checker(annotated: Set[Any]) -> Callable[[Any], Callable[[Any], object] | None]:
+def _checker(restorer: Restorer) -> Callable[[Any], Callable[[Any], object] | None]:
     """Finds what a dump drops for good: the classes of containers, and the attributes of classes under `Any`."""
 
     def check(value: Any) -> None:
@@ -196,10 +222,12 @@ def _checker(annotated: Set[Any]) -> Callable[[Any], Callable[[Any], object] | N
             raise Malformed(lost_attribute(kind.__name__, min(lost)))
 
     def for_class(kind: Any) -> Callable[[Any], object] | None:
+        if kind is collections.defaultdict and restorer.makes_factories:
+            return None
         if not is_model(kind) and may_lose_its_class(kind):
             return simplifier(kind)
         has_state = kind.__private_attributes__ if is_model(kind) else is_record(kind) and has_hook(kind)
-        return check if has_state and annotated.isdisjoint(kind.__mro__) else None
+        return check if has_state and restorer.classes.isdisjoint(kind.__mro__) else None
 
     return for_class
 

@@ -120,7 +120,10 @@ class Service(Servable):
     - A model whose `extra` is "ignore" may get fields that it does not have. A caller ignores such fields in a result.
     - Attributes that are no fields, such as the private ones of a model, do not travel, and neither do excluded fields.
       Each must be blank: `None`, zero, empty, a `threading.Lock` or `RLock`, or the default that its model declares.
-      The call fails unless the receiver's hooks and defaults make the same blank.
+      The call fails unless the receiver's hooks and defaults make the same blank. A digest of a declared default
+      travels for that comparison, so keep secrets out of such defaults.
+    - A container of `collections` fails the call if it has attributes, a `maxlen`, or a factory that the receiver's
+      model does not make again. Only the `_metadata` of torch's `state_dict()` is dropped.
     - A serializer's output must show each scalar of its input, as text or in base64 or hex. The sender then adds a
       digest of that input, and the call fails unless the receiver's validators make it again.
     - A `SecretStr` raises `TypeError`.

@@ -1,0 +1,139 @@
+"""State that no JSON shows: the defaults of private attributes, and what containers have beside their items."""
+
+import collections
+import logging
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pydantic
+import pytest
+from support import PATIENCE
+from test_pydantic import Remote
+from test_right_values import Envelope, Image, with_attributes
+from test_typed import Level
+
+import ucrpc
+from ucrpc._arrays._layout import Malformed
+from ucrpc._codec._arguments import TypedSignature
+
+
+def signature_for(hint: Any) -> TypedSignature:
+    def echo(value: hint) -> hint:
+        return value
+
+    return TypedSignature(echo)
+
+
+def job_with(way: str, default: Any) -> Any:
+    """Each call stands for the class of another program."""
+    body: dict[str, Any] = {"__annotations__": {"limit": Any}, "__module__": __name__}
+    if way == "private":
+        body |= {"__annotations__": {}, "_limit": pydantic.PrivateAttr(default)}
+    elif way == "exclude":
+        body["limit"] = pydantic.Field(default, exclude=True)
+    else:
+        body["limit"] = pydantic.Field(default, exclude_if=lambda it: it == default)
+    return type("Job", (pydantic.BaseModel,), body)
+
+
+@pytest.mark.parametrize("way", ["private", "exclude", "exclude_if"])
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        (3, 5),
+        (1, True),
+        (0, 1),
+        ("fast", "safe"),
+        ((1, 2), [1, 2]),
+        ({"a": 1}, {"a": 2}),
+        (Path("a"), Path("b")),
+        (Level.LOW, 1),
+        (re.compile("a"), re.compile("b")),
+        (logging.getLogger("a"), logging.getLogger("b")),
+        (collections.deque(maxlen=1), collections.deque(maxlen=2)),
+    ],
+)
+def test_a_default_that_does_not_travel_must_be_the_receivers_too(way: str, ours: Any, theirs: Any) -> None:
+    sender, twin, other = (job_with(way, it) for it in (ours, ours, theirs))
+    request = signature_for(sender).encode_arguments({"value": sender()}, True)
+    result = signature_for(sender).encode_result(sender(), True)
+
+    for got in (signature_for(twin).arguments(*request)["value"], signature_for(twin).result(*result)):
+        assert getattr(got, "_limit" if way == "private" else "limit") == ours
+    with pytest.raises(ucrpc.InvalidArgument, match=r"limit' of Job does not travel"):
+        signature_for(other).arguments(*request)
+    with pytest.raises(Malformed, match=r"limit' of Job does not travel"):
+        signature_for(other).result(*result)
+
+
+def test_no_digest_of_a_secret_default_leaves() -> None:
+    kind = job_with("private", pydantic.SecretStr("1234"))
+    with pytest.raises(ucrpc.InvalidArgument, match="'_limit' of Job does not travel"):
+        signature_for(kind).encode_arguments({"value": kind()}, True)
+
+
+class Groups(pydantic.BaseModel):
+    members: collections.defaultdict[str, list[int]]
+    recent: collections.deque[int] = collections.deque()
+    ordered: collections.OrderedDict[str, int] = collections.OrderedDict()
+
+
+def groups(**fields: Any) -> Groups:
+    return with_attributes(Groups(members=collections.defaultdict(list, a=[1])), **fields)
+
+
+@pytest.mark.parametrize(
+    ("hint", "sent", "text"),
+    [
+        (dict[str, int], collections.defaultdict(int, a=1), "lose its factory"),
+        (Any, [collections.defaultdict(list)], "lose its factory"),
+        (Envelope, Envelope(content=collections.defaultdict(list)), "lose its factory"),
+        (Groups, groups(members=collections.defaultdict(set)), "lose its factory"),
+        (Groups, groups(members=collections.defaultdict(lambda: [1])), "lose its factory"),
+        (list[int], collections.deque([1], maxlen=3), "lose its maxlen"),
+        (Groups, groups(recent=collections.deque([1], maxlen=3)), "lose its maxlen"),
+        (dict[str, int], with_attributes(collections.OrderedDict(a=1), unit="m"), "'unit' of OrderedDict"),
+        (Groups, groups(ordered=with_attributes(collections.OrderedDict(a=1), unit="m")), "'unit' of OrderedDict"),
+        (Any, with_attributes(collections.Counter("a"), unit="m"), "'unit' of Counter"),
+        (Any, with_attributes(collections.ChainMap({"a": 1}), unit="m"), "'unit' of ChainMap"),
+        (Any, with_attributes(collections.UserDict(a=1), unit="m"), "'unit' of UserDict"),
+        (Any, with_attributes(collections.UserList([1]), unit="m"), "'unit' of UserList"),
+    ],
+)
+def test_a_container_that_is_more_than_its_items_fails_its_call(hint: Any, sent: Any, text: str) -> None:
+    with Remote(hint) as remote:
+        for call in (remote.echo, remote.channel.bind("test.Models/echo")):
+            with pytest.raises(ucrpc.InvalidArgument, match=text):
+                call(value=sent)
+        assert not remote.got
+
+        remote.got.append(sent)
+        with pytest.raises(ucrpc.Internal, match=text):
+            remote.give()
+
+
+def test_containers_that_lose_nothing_arrive() -> None:
+    state = with_attributes(collections.OrderedDict(a=1), _metadata={"": {"version": 1}})
+    with Remote(dict[str, int]) as remote:
+        for sent in (state, collections.defaultdict(None, a=1), collections.Counter("a"), collections.ChainMap(state)):
+            assert remote.echo(sent) == remote.channel.bind("test.Models/echo")(value=sent) == {"a": 1}
+
+    with Remote(Groups) as remote:
+        got = remote.echo(model := groups(recent=collections.deque([1])))
+        assert got == model and got.members["new"] == []
+
+
+def test_a_result_with_a_hook_arrives_in_the_memory_of_into() -> None:
+    service = ucrpc.Service("test.Images")
+
+    @service.method
+    def images() -> list[Image]:
+        return [Image(np.ones(4))]
+
+    own = np.zeros(4)
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        assert channel.bind(images, into={"0.pixels": own})()[0].pixels is own
+        assert own.tolist() == channel.bind("test.Images/images")()[0]["pixels"].tolist() == [0.5] * 4
