@@ -1,5 +1,6 @@
 //! Python's memory for ucrpc, and ucrpc's memory for Python.
 
+pub(crate) mod arrow;
 pub(crate) mod buffer;
 pub(crate) mod descriptor;
 pub(crate) mod device;

@@ -20,7 +20,6 @@ from support import PATIENCE, listen_address, run_script
 import ucrpc
 from ucrpc import _native
 from ucrpc._arrays import _arrow, _arrow_check, _layout
-from ucrpc._arrays._arrow_trim import trim
 
 WORDS = ["a", None, "ü", "longer than twelve bytes", "a"]
 MIXED = pa.record_batch(
@@ -194,14 +193,14 @@ def test_a_generator_may_reuse_the_memory_of_a_batch(channel: ucrpc.Channel) -> 
 
 
 def test_an_item_is_an_empty_message_with_a_stream_of_the_ipc_format(channel: ucrpc.Channel) -> None:
-    # The second small batch is written with a schema from the cache.
-    streams = [ipc(it) for it in (trim(MIXED), LARGE.slice(0, 3), LARGE.slice(0, 4), LARGE)]
-    received = channel.open("test.Data/batches", [ucrpc.Attached(b"", it) for it in streams]).with_attachments()
-    assert [(message, data.tobytes()) for message, data in received] == [(b"", it) for it in streams]
+    sent = [ucrpc.Attached(b"", ipc(it)) for it in BATCHES]
+    messages, streams = zip(*channel.open("test.Data/batches", sent).with_attachments(), strict=True)
+    assert set(messages) == {b""}
+    assert_same([batch for it in streams for batch in pa.ipc.open_stream(it.tobytes())], BATCHES)
 
 
 def test_a_call_by_name_sends_a_batch_and_gets_its_bytes(channel: ucrpc.Channel) -> None:
-    assert channel.bind("test.Data/batch")(value=MIXED).tobytes() == ipc(trim(MIXED))
+    assert_same(pa.ipc.open_stream(channel.bind("test.Data/batch")(value=MIXED).tobytes()), [MIXED])
 
 
 def test_values_that_do_not_fit_are_refused(channel: ucrpc.Channel) -> None:

@@ -30,7 +30,7 @@ unsafe impl Send for Buffer {}
 unsafe impl Sync for Buffer {}
 
 impl Buffer {
-    fn immutable(bytes: Bytes) -> Self {
+    pub(crate) fn immutable(bytes: Bytes) -> Self {
         Self { memory: NonNull::from(&*bytes), owner: Owner::Immutable(bytes) }
     }
 

@@ -4,30 +4,27 @@ pyarrow is never imported here. A program that has one of its values or annotati
 """
 
 import functools
-import struct
 import sys
 from collections.abc import Iterator
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 
 from .. import _native
 from ._arrow_check import is_quick, validate
-from ._arrow_parts import has_width, is_text, refers
-from ._arrow_trim import trim
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
 
 # The IPC format aligns its buffers to so many bytes from the start of the stream.
 _ALIGNMENT = 8
-_END = b"\xff\xff\xff\xff\0\0\0\0"
 
-# pyarrow's writers and readers of streams take longer to start than a small batch takes to travel. So each side keeps
-# this many schemas, whose messages have at most `_MAX_SCHEMA` bytes, and handles only the message of the batch.
+# Writing or reading a schema takes a good part of a small batch's time. So each side keeps this many schemas, whose
+# messages have at most `_MAX_SCHEMA` bytes.
 _SCHEMAS = 8
 _MAX_SCHEMA = 64 << 10
-# That costs the sender a second copy, which is cheaper than a writer for up to this many bytes.
-_SMALL = 256 << 10
+# A schema with this text is not kept. Extension types that differ may compare as equal, and a program may register one
+# later.
+_EXTENSION = b"ARROW:extension:"
 
 
 def is_arrow(kind: Any) -> bool:
@@ -43,77 +40,25 @@ def check_version() -> None:
         raise TypeError(f"Arrow's data needs pyarrow 21 or newer, not {version}: run pip install --upgrade pyarrow")
 
 
-class _Pieces:
-    """A file for pyarrow's writer, which passes the buffers of the columns without a copy."""
-
-    closed = False
-
-    def __init__(self) -> None:
-        self.written: list[object] = []
-        self.write = self.written.append
-
-
-class _Written(NamedTuple):
-    """A schema that needs only its own message before that of a batch."""
-
-    schema: Any
-    message: bytes
-    max_rows: float
-    """A batch with more rows probably has more than `_SMALL` bytes."""
-    row_bytes: int
-    """The bytes of the numbers and offsets in one row, or -1 if it has other types."""
-    texts: list[int]
-    """The positions of the columns with offsets."""
-    is_flat: bool
-    """No column has children, so only nulls can hide data."""
-
-
-# The schemas that were written last. Threads replace the whole tuple.
-_recent: tuple[_Written, ...] = ()
-
-
-@functools.cache
-def _options() -> Any:
-    """Without explicit options, variables of the environment could select an old format."""
-    return sys.modules["pyarrow"].ipc.IpcWriteOptions()
+# The schemas that were written last, with their messages. Threads replace the whole tuple.
+_recent: tuple[tuple[Any, bytes], ...] = ()
 
 
 def write(value: Any) -> Any:
-    """Copies a batch or a table into a buffer. Its columns may be views of arrays that the program will change."""
+    """Copies what the rows of a batch or a table show into a buffer. The program may change its columns afterwards."""
+    batches = [value] if type(value) is sys.modules["pyarrow"].RecordBatch else value.to_batches()
+    return _native.write_arrow(_message_of(value.schema), batches)
+
+
+def _message_of(schema: Any) -> bytes:
     global _recent
-    pyarrow, schema = sys.modules["pyarrow"], value.schema
-    is_new_batch = type(value) is pyarrow.RecordBatch
-    for known in _recent if is_new_batch else ():
-        if known.schema.equals(schema, True):
-            if (rows := value.num_rows) <= known.max_rows:
-                size = rows * known.row_bytes
-                for at in known.texts if rows and size > 0 else ():
-                    size += 4 + struct.unpack_from("i", value.column(at).buffers()[1], 4 * rows)[0]
-                # With a bitmap or with further rows, the buffers are larger.
-                if value.get_total_buffer_size() != size:
-                    # At this size, a copy is the quickest way to leave other rows behind.
-                    is_plain = known.is_flat and not any([it.null_count for it in value.columns])
-                    value = pyarrow.concat_batches([value]) if is_plain else trim(value)
-                return _native.copy_of([known.message, value.serialize(), _END])
-            is_new_batch = False
-            break
-
-    pieces = _Pieces()
-    writer = pyarrow.RecordBatchStreamWriter(pyarrow.PythonFile(pieces, "w"), schema, options=_options())
-    writer.write(trim(value))
-    writer.close()
-    stream = _native.copy_of(pieces.written)
-
-    if is_new_batch and len(stream) <= _SMALL and value.num_rows and (message := _lone_schema(stream)):
-        types = schema.types
-        if not any(map(refers, types)):
-            texts = [at for at, it in enumerate(types) if is_text(it)]
-            widths = [it.byte_width for it in types if has_width(it)] + [4] * len(texts)
-            row_bytes = sum(widths) if len(widths) == len(types) else -1
-            is_flat = not any(it.num_fields for it in types)
-            known = _Written(schema, message, _SMALL * value.num_rows / len(stream), row_bytes, texts, is_flat)
-            _recent = (known, *_recent[: _SCHEMAS - 1])
-    return stream
+    for known, message in _recent:
+        if known.equals(schema, True):
+            return message
+    message = bytes(schema.serialize())
+    if len(message) <= _MAX_SCHEMA and _EXTENSION not in message:
+        _recent = ((schema, message), *_recent[: _SCHEMAS - 1])
+    return message
 
 
 def with_schema(items: Any) -> Any:
@@ -135,12 +80,9 @@ def _at_least_one(reader: Any) -> Iterator[Any]:
 
 
 def _lone_schema(stream: Any) -> bytes | None:
-    """Checks a stream. Returns the message of its schema if that may be cached, and only one batch follows it.
-
-    Extension types are left out, because two that differ may compare as equal, and a program may register one later.
-    """
+    """Checks a stream. Returns the message of its schema if that may be cached, and only one batch follows it."""
     message = _native.check_arrow(stream, _MAX_SCHEMA)
-    return None if message is None or b"ARROW:extension:" in message else message
+    return None if message is None or _EXTENSION in message else message
 
 
 @functools.lru_cache(maxsize=_SCHEMAS)

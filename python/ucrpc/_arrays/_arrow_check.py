@@ -3,21 +3,47 @@
 That function checks a dictionary again for each chunk that shares it, and a text again for each view of it.
 """
 
+import functools
+import sys
 from typing import Any
 
-import numpy as np
-
-from ._arrow_parts import LENGTH, MAX_INLINE, Text, children_of, identity, is_view, numbers, pyarrow, refers, views_of
+from .. import _native
 
 # pyarrow may check dictionaries this often in all, even if they are one and the same.
 _MAX_REPEATS = 4
 
 
+def pyarrow() -> Any:
+    """Only the program imports it."""
+    return sys.modules["pyarrow"]
+
+
+@functools.cache
+def _view_ids() -> dict[int, bool]:
+    """Says for each type of views whether it has text."""
+    return {pyarrow().string_view().id: True, pyarrow().binary_view().id: False}
+
+
+def _is_view(kind: Any) -> bool:
+    return kind.id in _view_ids()
+
+
+def _is_leaf(kind: Any) -> bool:
+    return isinstance(kind, pyarrow().DictionaryType) or _is_view(kind)
+
+
+def _refers(kind: Any) -> bool:
+    """Returns true for a type that has a dictionary or views anywhere inside."""
+    if count := kind.num_fields:
+        return any(_refers(kind.field(at).type) for at in range(count))
+    return _is_leaf(kind) or (isinstance(kind, pyarrow().BaseExtensionType) and _refers(kind.storage_type))
+
+
 def is_quick(types: list[Any], chunks: int) -> bool:
     """Returns true if pyarrow's own validation takes linear time for columns of these types."""
     dictionaries = 0
-    for kind in filter(refers, types):
-        if not isinstance(kind, pyarrow().DictionaryType) or refers(kind.value_type):
+    for kind in filter(_refers, types):
+        if not isinstance(kind, pyarrow().DictionaryType) or _refers(kind.value_type):
             return False
         dictionaries += 1
     return dictionaries * chunks <= _MAX_REPEATS
@@ -51,15 +77,15 @@ class _Checker:
         self._check_leaves(chunks)
 
     def _check_leaves(self, chunks: list[Any]) -> None:
-        if not (chunks and refers(kind := chunks[0].type)):
+        if not (chunks and _refers(kind := chunks[0].type)):
             return
-        if is_view(kind):
+        if _is_view(kind):
             for it in chunks:
-                _check_views(it)
+                _native.check_views(it.buffers(), len(it), it.null_count, _view_ids()[kind.id])
         elif _is_leaf(kind):
             self._check_dictionaries(chunks)
         else:
-            for children in zip(*map(children_of, chunks), strict=True):
+            for children in zip(*map(_children_of, chunks), strict=True):
                 self._check_leaves(list(children))
 
     def _check_dictionaries(self, chunks: list[Any]) -> None:
@@ -73,7 +99,7 @@ class _Checker:
             )
             indices.validate(full=True)
 
-            key = name, *identity(dictionary)
+            key = name, *_identity(dictionary)
             self._allowance -= len(key)
             if self._allowance < 0:
                 raise ValueError("too many chunks share a dictionary of too many buffers: combine the chunks")
@@ -82,8 +108,23 @@ class _Checker:
                 self.check([dictionary])
 
 
-def _is_leaf(kind: Any) -> bool:
-    return isinstance(kind, pyarrow().DictionaryType) or is_view(kind)
+def _children_of(array: Any) -> list[Any]:
+    """The arrays that a nested array's buffers refer to. Its offset must be zero for them to line up."""
+    if isinstance(array, pyarrow().ExtensionArray):
+        return [array.storage]
+    if isinstance(array, pyarrow().StructArray | pyarrow().UnionArray):
+        return [array.field(at) for at in range(array.type.num_fields)]
+    if isinstance(array, pyarrow().RunEndEncodedArray):
+        return [array.run_ends, array.values]
+    return [array.values] if array.type.num_fields else []
+
+
+def _identity(array: Any) -> list[Any]:
+    """Equal for two arrays of one type only if they are the same memory. Its length is a measure of its cost."""
+    parts = [array.offset, len(array), *(it if it is None else (it.address, it.size) for it in array.buffers())]
+    for it in [array.dictionary] if isinstance(array, pyarrow().DictionaryArray) else _children_of(array):
+        parts += _identity(it)
+    return parts
 
 
 def _bare(array: Any) -> Any:
@@ -92,14 +133,14 @@ def _bare(array: Any) -> Any:
     `view` cannot do that for a whole array, because it gives runs inside a list the length of that list.
     """
     arrow, kind = pyarrow(), array.type
-    if not refers(kind):
+    if not _refers(kind):
         return array
     if isinstance(kind, arrow.BaseExtensionType):
         return _bare(array.storage)
     if _is_leaf(kind):
-        return array.view(arrow.binary_view() if is_view(kind) else kind.index_type)
+        return array.view(arrow.binary_view() if _is_view(kind) else kind.index_type)
 
-    children = list(map(_bare, children_of(array)))
+    children = list(map(_bare, _children_of(array)))
     bare = _with_fields(kind, [kind.field(at).with_type(it.type) for at, it in enumerate(children)])
     buffers = array.buffers()[: kind.num_buffers]
     return arrow.Array.from_buffers(bare, len(array), buffers, array.null_count, children=children)
@@ -124,30 +165,3 @@ def _with_fields(kind: Any, fields: list[Any]) -> Any:
         arrow.LargeListViewType: arrow.large_list_view,
     }
     return makers[type(kind)](fields[0])
-
-
-def _check_views(array: Any) -> None:
-    arrow, buffers = pyarrow(), array.buffers()
-    lengths = numbers(array, buffers[1], "4u4")[:, LENGTH]
-    if array.type == arrow.binary_view() or lengths.sum(dtype=np.uint64) <= 2 * array.get_total_buffer_size():
-        array.validate(full=True)
-        return
-
-    array.view(arrow.binary_view()).validate(full=True)
-    views = views_of(array, buffers) if array.null_count else numbers(array, buffers[1], "4i4")
-    is_long = views[:, LENGTH] > MAX_INLINE
-    short = views.compress(~is_long, axis=0)
-    arrow.Array.from_buffers(array.type, len(short), [None, arrow.py_buffer(short)]).validate(full=True)
-    if not is_long.any():
-        return
-
-    # All views are valid if the runs that they cover are, and none of them begins or ends within a character.
-    text = Text(views.compress(is_long, axis=0) if len(short) else views, buffers[2:])
-    data = b"".join([*text.by_buffer()[0], b"\0"])
-    parts = [None, arrow.py_buffer(text.runs.before()), arrow.py_buffer(data)]
-    arrow.Array.from_buffers(arrow.large_string(), len(text.runs.starts), parts).validate(full=True)
-    if data.isascii():
-        return
-    for bounds in (text.starts, text.ends):
-        if (np.frombuffer(data, np.uint8)[text.runs.locate(bounds)] & 0xC0 == 0x80).any():
-            raise ValueError("a view begins or ends within a character of UTF-8")
