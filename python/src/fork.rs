@@ -1,9 +1,9 @@
 //! Keeps a forked child from finding one of PyO3's locks taken by a thread that it does not have.
 
-use pyo3::{exceptions::asyncio::InvalidStateError, prelude::*};
+use pyo3::prelude::*;
 use ucrpc::transport::__private::delay_forks;
 
-use crate::{call::Options, channel, server};
+use crate::{call::Options, channel, reactor::Woken, server};
 
 /// Fills the cells that PyO3 would fill on first use. It releases the GIL while it holds such a cell's lock, so another thread can
 /// fork just then. The package calls this when it is imported.
@@ -17,7 +17,7 @@ pub(crate) fn prepare_for_forks(
     _channel: channel::Settings,
     _server: server::Settings,
 ) {
-    py.get_type::<InvalidStateError>();
+    py.get_type::<Woken>();
     // This installs ucrpc's fork handlers, which would miss a fork that has already begun.
     drop(delay_forks());
 }

@@ -118,6 +118,10 @@ impl Op {
         Poll::Ready(())
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        !matches!(*lock(&self.state), State::Running(_))
+    }
+
     /// Polls for as long as the operation only yields. Beside a computing thread, releasing the GIL would cost 5 ms.
     fn try_with_gil(&self) -> bool {
         let mut backoff = KEEPS_GIL.get();

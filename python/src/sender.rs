@@ -1,9 +1,12 @@
 //! The sending end of a stream of serialized messages.
 
 use std::{
+    cell::Cell,
     collections::VecDeque,
+    future::poll_fn,
     sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
+    time::{Duration, Instant},
 };
 
 use pyo3::{
@@ -42,6 +45,15 @@ const GROUPS_AHEAD: usize = 4;
 
 /// The producer of a message with more bytes of arrays is not ahead at all.
 const LARGE_ITEM: usize = 2 << 20;
+
+/// How long a producer that always finds room may keep an event loop from its other tasks, and from sending the messages. An
+/// iteration of the loop takes about a hundredth of this.
+const TIME_SLICE: Duration = Duration::from_millis(2);
+
+thread_local! {
+    /// The address of the sender that this thread has used last, and the start of its time slice.
+    static LAST_SENDER: Cell<Option<(usize, Instant)>> = const { Cell::new(None) };
+}
 
 struct Queue {
     items: StreamSender<Item>,
@@ -101,6 +113,16 @@ impl Sender {
         })
     }
 
+    /// Returns true once in each [`TIME_SLICE`] in which no other producer has sent from this thread. A task has one sender, so a
+    /// message of another one shows that it has been suspended.
+    fn has_used_its_slice(&self) -> bool {
+        let (own, now) = (Arc::as_ptr(&self.0).addr(), Instant::now());
+        let since = LAST_SENDER.get().filter(|(last, _)| *last == own).map(|(_, since)| since);
+        let is_used = since.is_some_and(|since| now - since >= TIME_SLICE);
+        LAST_SENDER.set(Some((own, since.filter(|_| !is_used).unwrap_or(now))));
+        is_used
+    }
+
     /// Makes each piece when there is room for it, and sends it as a message.
     fn send_each(&self, pieces: impl Iterator<Item = Bytes> + Send + 'static, replies: Option<&Receiver>) -> Op {
         let sender = Self(self.0.clone());
@@ -125,12 +147,12 @@ impl Sender {
         Ok(Op::new(self.send_encoded(encoded)?).light(true))
     }
 
-    /// Like `send`, but gives `None` instead of an operation if the message has found room at once. An event loop must not use
-    /// this, because it may skip the turn in which a producer lets other tasks run.
+    /// Like `send`, but gives `None` instead of an operation if the message has found room at once. A producer that has had its
+    /// thread to itself for [`TIME_SLICE`] gets an operation all the same, which lets the other tasks of an event loop run.
     fn send_at_once(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Option<Op>> {
         let mut sending = Box::pin(self.send_encoded(encoded)?);
         Ok(match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Ok(true)) => None,
+            Poll::Ready(Ok(true)) => self.has_used_its_slice().then(|| Op::new(yield_once()).light(true)),
             Poll::Ready(other) => Some(Op::new(async { other }).light(true)),
             Poll::Pending => Some(Op::new(sending).light(true)),
         })
@@ -162,6 +184,18 @@ impl Sender {
             queue.items.fail(status);
         }
     }
+}
+
+/// Gives true, as a sent message does, after it has been pending once.
+fn yield_once() -> impl Future<Output = Result<bool, Status>> {
+    let mut has_yielded = false;
+    poll_fn(move |cx| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(Ok(true));
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 /// Returns the item for an `Encoded`, and the file that must still be read as its attachment.

@@ -152,6 +152,17 @@ impl Receiver {
         Ok(expand(items, Item::split))
     }
 
+    /// Ready when `pop` has a message, an error or the end.
+    pub(crate) fn poll(&self, waker: &Waker) -> Poll<()> {
+        lock(&self.reading).poll_ready(&mut Context::from_waker(waker))
+    }
+
+    /// Returns true if an earlier poll has found something for `pop`.
+    pub(crate) fn is_ready(&self, py: Python<'_>) -> PyResult<bool> {
+        self.check_process(py)?;
+        Ok(lock(&self.reading).next.is_some())
+    }
+
     fn check_process(&self, py: Python<'_>) -> PyResult<()> {
         if self.is_inherited() {
             let status = Status::new(Code::ECLOSE, "the stream belongs to the parent process: open another one");

@@ -2,14 +2,14 @@
 
 import asyncio
 import functools
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, Self, TypeAlias, TypeVar
 
 from .. import _native
 from .._codec._stream_items import Decoder, Encoded, with_attachment
 from .._core._errors import Cancelled, RpcError
 from .._core._file import File, for_writing_on_loop
-from .._core._reactor import Resumable, call_on, finish
+from .._core._reactor import call_on, finish, wait_for
 from .._payload._received import Answered, Contents, Route, unpack_response
 from ._base_channel import Producer
 from ._interceptors import Interception
@@ -21,7 +21,7 @@ Start: TypeAlias = Callable[[bytes | _native.Receiver], _native.Op]
 async def send_all(requests: AsyncIterator[Encoded], producer: Producer) -> None:
     try:
         async for request in requests:
-            if not await finish(producer.sender.send(request)):
+            if (sending := producer.sender.send_at_once(request)) is not None and not await finish(sending):
                 return
         producer.sender.finish()
     except Exception as error:
@@ -41,7 +41,9 @@ class _Call:
         self.stage: Callable[[], Awaitable[None]] | None = None
         """Brings tensors to the host before the start. After a cancellation, the next read repeats it."""
         # In this order: unstarted, opening, and open. Otherwise it has failed or was closed before it was open.
-        self._state: Start | Resumable | _native.Receiver | RpcError | None = start
+        self._state: Start | _native.Op | _native.Receiver | RpcError | None = start
+        # Waits for that operation or receiver, on the loop of the last read.
+        self._wait: _native.Wait | None = None
         self._request = request
         self._producer: Producer | None = None
         self._sending: asyncio.Task[None] | None = None
@@ -49,11 +51,11 @@ class _Call:
         self._is_reading = False
         self._is_entered = False
 
-    def _start(self, start: Start) -> Resumable:
+    def _start(self, start: Start) -> _native.Op:
         if isinstance(self._request, bytes):
-            return Resumable(start(self._request))
+            return start(self._request)
         self._producer = Producer()
-        return Resumable(start(self._producer.messages))
+        return start(self._producer.messages)
 
     async def _open(self) -> None:
         if self.stage is not None:
@@ -67,13 +69,17 @@ class _Call:
             self._state = self._start(self._state)
         if isinstance(self._state, RpcError):
             raise self._state
-        if not isinstance(self._state, Resumable):
+        if not isinstance(opening := self._state, _native.Op):
             return
 
+        # The operation borrows no arrays, so it survives the cancellation of this task.
+        wait = self._wait = wait_for(opening)
+        await wait
+        self._wait = None
+        if self._state is not opening:
+            return
         try:
-            if (opened := await self._state.finish()) is None:
-                return
-            self._state, parts, self.route = opened
+            self._state, parts, self.route = opening.result()
             self.contents = unpack_response(parts, None)
         except RpcError as error:
             self.fail(error)
@@ -99,41 +105,52 @@ class _Call:
         finally:
             self._is_reading = False
 
-    async def read(self, file: File | None = None) -> Any:
-        """Returns the next message, or with `file` the number of bytes written there. `None` after the end."""
-        if self._is_reading:
-            raise RuntimeError("another task is reading this stream")
-
-        self._is_reading = True
-        message = None
+    async def read(self, stream: "AsyncStream[Any]", file: File | None = None) -> Any:
+        """Returns the next item of `stream`, or with `file` the number of bytes written there."""
         try:
-            if not isinstance(self._state, _native.Receiver):
-                await self._open()
-            target = None
-            if file is not None and isinstance(self._state, _native.Receiver):
-                target = await for_writing_on_loop(file)
-            # Another task may have closed the stream meanwhile.
-            if isinstance(messages := self._state, _native.Receiver):
-                if target is None:
-                    await finish(messages.ready())
-                    message = messages.pop()
-                else:
-                    message = await finish(messages.write_to(target))
-            if isinstance(self._state, RpcError):
-                raise self._state
-        except RpcError as error:
-            self._end(error)
-            if self._producer is not None:
-                self._producer.raise_error()
-            raise
+            if self._is_reading:
+                raise RuntimeError("another task is reading this stream")
+
+            self._is_reading = True
+            message = target = None
+            try:
+                if not isinstance(self._state, _native.Receiver):
+                    await self._open()
+                if file is not None and isinstance(self._state, _native.Receiver):
+                    target = await for_writing_on_loop(file)
+                # Another task may have closed the stream meanwhile.
+                if isinstance(messages := self._state, _native.Receiver):
+                    if target is not None:
+                        message = await finish(messages.write_to(target))
+                    else:
+                        if (wait := self._wait) is None or wait.get_loop() is not asyncio.get_running_loop():
+                            wait = self._wait = wait_for(messages)
+                        await wait
+                        message = messages.pop()
+                if isinstance(self._state, RpcError):
+                    raise self._state
+            except RpcError as error:
+                self._end(error)
+                if self._producer is not None:
+                    self._producer.raise_error()
+                raise
+            finally:
+                self._is_reading = False
+
+            if message is None or file is not None:
+                self._end(None)
+                if file is None:
+                    raise StopAsyncIteration
+                return message
+            value = stream._decode(message)
+            if message.has_attachment:
+                raise self._refuse_attachment()
+            return value
         finally:
-            self._is_reading = False
+            # A traceback keeps this frame, often in a cycle, and must not keep a dropped stream open.
+            del stream
 
-        if message is None or file is not None:
-            self._end(None)
-        return message
-
-    def refuse_attachment(self) -> RpcError:
+    def _refuse_attachment(self) -> RpcError:
         assert isinstance(self._state, _native.Receiver)
         self.fail(error := self._state.refuse_attachment())
         return error
@@ -175,12 +192,15 @@ class _Call:
             self.interception.end(error)
 
     def _release(self) -> None:
-        if isinstance(self._state, Resumable):
-            self._state.abandon()
-        if isinstance(self._state, _native.Receiver):
-            self._state.close()
-        elif not isinstance(self._state, RpcError):
+        state, wait, self._wait = self._state, self._wait, None
+        if isinstance(state, _native.Receiver):
+            state.close()
+        elif not isinstance(state, RpcError):
             self._state = None
+        if isinstance(state, _native.Op):
+            state.cancel()
+            if wait is not None:
+                call_on(wait.get_loop(), wait.cancel)
 
         self._request = b""
         self.stage = None
@@ -216,18 +236,8 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
     def __aiter__(self) -> AsyncIterator[T_co]:
         return _Loop(self)
 
-    async def __anext__(self) -> T_co:
-        try:
-            message = await self._call.read()
-            if message is None:
-                raise StopAsyncIteration
-            value = self._decode(message)
-            if message.has_attachment:
-                raise self._call.refuse_attachment()
-            return value
-        finally:
-            # A traceback keeps this frame, often in a cycle, and must not keep a dropped stream open.
-            del self
+    def __anext__(self) -> Coroutine[Any, Any, T_co]:
+        return self._call.read(self)
 
     def with_attachments(self) -> "AsyncStream[tuple[T_co, memoryview]]":
         """Returns a view of this stream that gives each message with its attachment, which is like `attachment`."""
@@ -241,7 +251,7 @@ class AsyncStream(Answered, AsyncIterator[T_co]):
         stream before its end makes this raise `Cancelled`.
         """
         try:
-            written: int | None = await self._call.read(file)
+            written: int | None = await self._call.read(self, file)
         except asyncio.CancelledError:
             self._call.fail(Cancelled("the task that wrote the stream to a file was cancelled"))
             raise
@@ -288,8 +298,10 @@ class _Loop(AsyncIterator[T_co]):
             task = asyncio.current_task()
         except RuntimeError:
             task = None
-        self._stream._call.end_with(task)
-        return self._stream.__anext__()
+        call = self._stream._call
+        if task is not call._owner and not call._is_entered:
+            call.end_with(task)
+        return call.read(self._stream)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)

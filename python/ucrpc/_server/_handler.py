@@ -209,8 +209,7 @@ class Handler:
         assert encode is not None
 
         await self._to_host(call, runner)
-        sender = call.open()
-        send = sender.send if self.is_async else sender.send_at_once
+        send = call.open().send_at_once
         permit = call.permit
         try:
             async for item in iterator if permit is None else Paced(iterator, permit):

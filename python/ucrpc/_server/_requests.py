@@ -12,7 +12,7 @@ from .. import _native
 from .._codec._stream_hints import declares_stream
 from .._codec._stream_items import Decoder, with_attachment
 from .._core._file import File, for_writing, for_writing_on_loop
-from .._core._reactor import finish, runs_on_loop
+from .._core._reactor import finish, runs_on_loop, wait_for
 from ._permit import Permit
 
 T_co = TypeVar("T_co", covariant=True)
@@ -52,7 +52,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
     async def __anext__(self) -> T_co:
         async with self._reading_on_loop:
             with self._waiting():
-                await finish(self._messages.ready())
+                await wait_for(self._messages)
             message = self._messages.pop()
         if message is None:
             raise StopAsyncIteration
