@@ -2,11 +2,7 @@
 
 use std::{mem, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use pyo3::{
-    IntoPyObjectExt,
-    prelude::*,
-    pybacked::{PyBackedBytes, PyBackedStr},
-};
+use pyo3::{IntoPyObjectExt, prelude::*, types::PyDict};
 use ucrpc::{
     Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status, Streaming,
     raw::{
@@ -24,23 +20,41 @@ use crate::{
     layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
+    options::PlainOptions,
     own_calls,
-    protection::Protection,
     request::Request,
     stream::Message,
 };
 
+/// What a call has besides its message: a dictionary of plain options, or a `Prepared` of `_payload/_options.py`.
+#[derive(Default)]
+pub(crate) struct Given<'py> {
+    pub(crate) plain: PlainOptions,
+    pub(crate) prepared: Option<Options<'py>>,
+}
+
+impl<'py> Given<'py> {
+    pub(crate) fn read(options: Option<&Bound<'py, PyAny>>) -> PyResult<Self> {
+        let Some(options) = options else { return Ok(Self::default()) };
+        if let Ok(plain) = options.cast::<PyDict>() {
+            return Ok(Self { plain: PlainOptions::read(plain, None)?, prepared: None });
+        }
+
+        let prepared: Options<'py> = options.extract()?;
+        let mut plain = PlainOptions::read(&prepared.given, Some("metadata"))?;
+        plain.timeout = prepared.timeout.map(to_duration).transpose()?;
+        plain.metadata = to_metadata(&prepared.metadata)?;
+        Ok(Self { plain, prepared: Some(prepared) })
+    }
+}
+
 /// The attributes of `Prepared` in `_payload/_options.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Options<'py> {
+    /// The keyword arguments. `timeout` and `metadata` replace theirs.
+    given: Bound<'py, PyDict>,
     timeout: Option<f64>,
-    pub(crate) idle_timeout: Option<f64>,
     metadata: Entries,
-    key: Option<PyBackedBytes>,
-    server: Option<PyBackedStr>,
-    request_id: Option<PyBackedStr>,
-    repeatable: Option<bool>,
-    protection: Option<Protection>,
     send: Vec<Bound<'py, PyAny>>,
     /// The caller may change what it sends as soon as the call has ended.
     is_lent: bool,
@@ -144,30 +158,9 @@ impl<Req, Resp> Prepared<Req, Resp> {
         Self { server, ..self }
     }
 
-    pub(crate) fn with(mut self, options: Option<Options<'_>>) -> PyResult<Self> {
-        let Some(options) = options else { return Ok(self) };
-        let timeout: Option<Duration> = options.timeout.map(to_duration).transpose()?;
-        if let Some(timeout) = timeout {
-            self.call = self.call.timeout(timeout);
-        }
-        if !options.metadata.is_empty() {
-            self.call = self.call.all_metadata(to_metadata(&options.metadata)?);
-        }
-        if let Some(key) = &options.key {
-            self.call = self.call.key(key);
-        }
-        if let Some(server) = &options.server {
-            self.call = self.call.server(&**server);
-        }
-        if let Some(id) = &options.request_id {
-            self.call = self.call.request_id(&**id);
-        }
-        if let Some(repeatable) = options.repeatable {
-            self.call = self.call.repeatable(repeatable);
-        }
-        if let Some(protection) = options.protection {
-            self.call = protection.apply(self.call)?;
-        }
+    pub(crate) fn with(mut self, options: Given<'_>) -> PyResult<Self> {
+        self.call = options.plain.apply(self.call);
+        let Some(options) = options.prepared else { return Ok(self) };
         self.has_arrays = options.source_file.is_some() || options.target_file.is_some();
         self.source_file = options.source_file.map(Box::new);
         self.target_file = options.target_file.map(|file| file.get().take()).transpose()?.map(Box::new);

@@ -10,7 +10,7 @@ use ucrpc::{
 
 use crate::{
     batches,
-    call::{Options, Prepared, split_message, to_scheme},
+    call::{Given, Prepared, split_message, to_scheme},
     cancel_scope::CancelScope,
     cluster,
     dispatchers::{self, Role},
@@ -110,10 +110,10 @@ impl Channel {
         &self,
         name: &str,
         request: Req,
-        options: Option<Options<'_>>,
+        options: Given<'_>,
         parent: Option<&Request>,
     ) -> PyResult<Prepared<Req, Resp>> {
-        let claim = options.as_ref().and_then(|options| options.claim).or_else(|| parent?.claim());
+        let claim = options.prepared.as_ref().and_then(|options| options.claim).or_else(|| parent?.claim());
         let call = Prepared::new(self.inner.clone(), name, request, parent)?.at(self.address.clone()).with(options)?;
         Ok(call.sharing(claim.and_then(|claim| self.places.name_claim(claim))))
     }
@@ -189,10 +189,11 @@ impl Channel {
         &self,
         name: &str,
         request: &Bound<'_, PyAny>,
-        options: Option<Options<'_>>,
+        options: Option<&Bound<'_, PyAny>>,
         parent: Option<&Request>,
         packed: Option<&Packed>,
     ) -> PyResult<Op> {
+        let options = Given::read(options)?;
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
@@ -214,14 +215,14 @@ impl Channel {
         &self,
         name: &str,
         request: &Bound<'_, PyAny>,
-        options: Option<Options<'_>>,
+        options: Option<&Bound<'_, PyAny>>,
         parent: Option<&Request>,
         is_both: bool,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
+        let options = Given::read(options)?;
         // A chunked transfer sets `is_both`. Its caller waits for one result, however long the handler works.
-        let own = options.as_ref().and_then(|options| options.idle_timeout).map(to_duration).transpose()?;
-        let idle_timeout = if is_both { Some(Duration::MAX) } else { own };
+        let idle_timeout = if is_both { Some(Duration::MAX) } else { options.plain.idle_timeout };
         let watch = self.scope.watch();
         let split =
             |messages: Many| (messages.response().cloned().unwrap_or_default(), Receiver::watched(messages, watch));

@@ -17,6 +17,7 @@ from support import PATIENCE, listen_address
 
 import ucrpc
 from ucrpc._arrays import _dtypes
+from ucrpc._payload._options import CALL_OPTIONS, Prepared
 
 # Above this size, arrays arrive in the caller's memory before their description is checked.
 LARGE = 100_000
@@ -284,14 +285,9 @@ WRONG = [
 def test_a_wrong_description_fails_one_call(client: ProbeClient, description: str) -> None:
     with pytest.raises(ucrpc.Internal, match="array"):
         client.channel.call("test.Liar/answer", description.encode())
-    request = type(
-        "Options",
-        (),
-        dict(timeout=None, key=None, repeatable=None, protection=None, claim=None, is_lent=False, targets=[]),
-    )()
+    request = Prepared({}, CALL_OPTIONS)
     request.metadata = [(b"ucrpc-arrays", description.encode())]
     request.send = [bytes(8)]
-    request.source_file = request.target_file = request.idle_timeout = request.server = request.request_id = None
     with pytest.raises(ucrpc.InvalidArgument, match="array"):
         client.channel._reopen().call("probe.Probe/Echo", b"", request, None).wait()
     assert echo(client, b"a") == ord("a")

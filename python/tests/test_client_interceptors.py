@@ -262,3 +262,23 @@ assert (served.kind, called.kind) == (trace.SpanKind.SERVER, trace.SpanKind.CLIE
 assert (served.parent.trace_id, served.parent.span_id) == (called.context.trace_id, called.context.span_id)
 """
     run_script(program + check)
+
+
+@pytest.mark.parametrize("channel_options", [{}, {"metadata": {"tenant": "ada"}}])
+@pytest.mark.parametrize("arrays", [{}, {"send": {"x": np.ones(1)}}])
+def test_a_plain_option_of_the_wrong_type_is_named(address: str, channel_options: Any, arrays: Any) -> None:
+    wrong: Any = {"timeout": "1", "metadata": {"a": b""}, "key": 1, "server": 1, "request_id": 1, "repeatable": "no"}
+    with ucrpc.Channel(address, **channel_options) as channel:
+        for name, value in (wrong | {"compression": 1, "retries": 1}).items():
+            with pytest.raises(TypeError, match=name):
+                channel.call("probe.Probe/Echo", **{name: value}, **arrays)
+        assert channel.stats.calls == 0
+
+
+@pytest.mark.parametrize("x", [None, np.ones(3), np.ones(100_000)])
+def test_a_bound_function_sends_what_its_metadata_has_at_each_call(address: str, x: Any) -> None:
+    given = {"step": "\udcff"}
+    remote = ucrpc.Channel(address, timeout=PATIENCE).bind(metadata, metadata=given)
+    assert remote(x) == given
+    given["step"] = "\xe4"
+    assert remote(x) == given

@@ -15,11 +15,10 @@ from ._server._base_server import ServerSettings
 
 def prepare() -> None:
     # PyO3 has further cells for NumPy's booleans, and for the message about an argument of the wrong type.
-    for repeatable in (np.True_, "neither"):
-        options = Prepared({}, CALL_OPTIONS)
-        options.repeatable = repeatable  # type: ignore[assignment]
+    for wait_for_ready in (np.True_, "neither"):
+        channel = ChannelSettings([], wait_for_ready=wait_for_ready)  # type: ignore[arg-type]
         with contextlib.suppress(TypeError):
-            _native.prepare_for_forks(options, ChannelSettings([]), ServerSettings([]))
+            _native.prepare_for_forks(Prepared({}, CALL_OPTIONS), channel, ServerSettings([]))
 
     # These values reach each name and import that the native code for JSON and arrays looks up at its first use.
     for value in (np.zeros(1, np.uint8), {"\ud800": b"\0"}):

@@ -15,13 +15,13 @@ from .._core._file import File
 from .._core._reactor import finish
 from .._core._tracebacks import releasing_arrays
 from .._payload._current_call import is_detached, parent
-from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from .._payload._options import CALL_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Reply, unpack_response
 from ._async_stream import AsyncStream, send_all
 from ._base_channel import Caller, Producer, not_a_message
 from ._binding import Binding, Proxy
 from ._cluster import ServerInfo, to_servers
-from ._interceptors import Interception
+from ._interceptors import NO_INTERCEPTION, Interception
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,16 +41,25 @@ class AsyncChannel(Caller):
         native = self._native or self._reopen()
         if type(message) is not bytes:
             raise not_a_message(message)
-        if not options and self._hooks is None:
-            body, parts, route = await finish(native.call(method, message, None, parent()))
-            return Reply(body, None if parts is None else unpack_response(parts, None), route)
-        with releasing_arrays:
-            return await self._call(method, message, options)
-
-    async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        interception = NO_INTERCEPTION
         if self._hooks is not None:
-            return await _sans_io.run_async(self._hooked(method, message, options))
-        native = self._native or self._reopen()
+            options, interception = self._hooks.begin(native, method, options, self._settings.timeout)
+        try:
+            if not options or PLAIN_OPTIONS.issuperset(options):
+                body, parts, route = await finish(native.call(method, message, options, parent()))
+                reply = Reply(body, None if parts is None else unpack_response(parts, None), route)
+            else:
+                with releasing_arrays:
+                    reply = await self._call(native, method, message, options)
+        except BaseException as error:
+            interception.end(error)
+            raise
+        if interception is not NO_INTERCEPTION:
+            interception.end()
+        return reply
+
+    async def _call(self, native: _native.Channel, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        """A call with arrays or files."""
         prepared = Prepared(options, CALL_OPTIONS)
         if prepared.into or (_device.in_use and prepared.has_devices()):
             return await _sans_io.run_async(self._exchange(method, message, prepared))
@@ -89,20 +98,16 @@ class AsyncChannel(Caller):
         decode: Decoder[T],
         options: CallOptions,
     ) -> AsyncStream[T]:
-        native = self._native or self._reopen()
-        if self._hooks is None:
-            return self._new_stream(native, method, request, decode, options, None)
-        start = functools.partial(self._new_stream, native, method, request, decode)
-        return self._hooks.opening(native, method, options, start, self._settings.timeout)
+        return self._opening(method, options, functools.partial(self._new_stream, method, request, decode))
 
     def _new_stream(
         self,
-        native: _native.Channel,
         method: str,
         request: bytes | AsyncIterator[Encoded],
         decode: Decoder[T],
+        native: _native.Channel,
         options: CallOptions,
-        interception: Interception | None,
+        interception: Interception,
     ) -> AsyncStream[T]:
         prepared = Prepared(options, STREAM_OPTIONS, is_deferred=True)
         # The call starts at the first read, which may come after the end of a `detached` block.

@@ -12,7 +12,7 @@ from .._core._file import File, for_writing_on_loop
 from .._core._reactor import call_on, finish, wait_for
 from .._payload._received import Answered, Contents, Route, unpack_response
 from ._base_channel import Producer
-from ._interceptors import Interception
+from ._interceptors import NO_INTERCEPTION
 
 T_co = TypeVar("T_co", covariant=True)
 Start: TypeAlias = Callable[[bytes | _native.Receiver], _native.Op]
@@ -37,7 +37,7 @@ class _Call:
     def __init__(self, start: Start, request: bytes | AsyncIterator[Encoded]):
         self.contents: Contents | None = None
         self.route: Route | None = None
-        self.interception: Interception | None = None
+        self.interception = NO_INTERCEPTION
         self.stage: Callable[[], Awaitable[None]] | None = None
         """Brings tensors to the host before the start. After a cancellation, the next read repeats it."""
         # In this order: unstarted, opening, and open. Otherwise it has failed or was closed before it was open.
@@ -183,13 +183,11 @@ class _Call:
 
     def close(self) -> None:
         self._release()
-        if self.interception is not None:
-            self.interception.cancel()
+        self.interception.cancel()
 
     def _end(self, error: RpcError | None) -> None:
         self._release()
-        if self.interception is not None:
-            self.interception.end(error)
+        self.interception.end(error)
 
     def _release(self) -> None:
         state, wait, self._wait = self._state, self._wait, None

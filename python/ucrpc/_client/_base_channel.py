@@ -18,15 +18,17 @@ from .._gpu import _staging
 from .._payload._current_call import current_request, parent
 from .._payload._options import (
     CALL_OPTIONS,
+    PLAIN_OPTIONS,
     CallOptions,
     Prepared,
     check_names,
     check_types,
 )
 from .._payload._ownership import wait_as_client
-from .._payload._received import Reply, receive_response
+from .._payload._received import Reply, receive_response, unpack_response
 from ._channel_options import ChannelOptions, ChannelSettings
 from ._hooks import Hooks
+from ._interceptors import NO_INTERCEPTION, Interception
 from ._relay import Upstream
 from ._renewal import keep_renewing
 from ._stats import ChannelStats
@@ -194,17 +196,31 @@ class Caller:
 
         `produce` begins to fill a stream of requests. A call that is refused before does not touch their iterator.
         """
-
-        def start(options: CallOptions) -> Steps[Reply[bytes]]:
+        channel, interception = self._native or self._reopen(), NO_INTERCEPTION
+        if self._hooks is not None:
+            timeout = self._settings.timeout if isinstance(request, bytes) else None
+            options, interception = self._hooks.begin(channel, method, options, timeout)
+        with interception:
+            if produce is None and PLAIN_OPTIONS.issuperset(options):
+                body, parts, route = yield channel.call(method, request, options, parent())
+                return Reply(body, None if parts is None else unpack_response(parts, None), route)
             call = self._exchange(method, request, Prepared(options, CALL_OPTIONS))
             if produce is not None:
                 produce()
-            return call
+            return (yield from call)
 
-        if self._hooks is None:
-            return start(options)
-        timeout = self._settings.timeout if isinstance(request, bytes) else None
-        return self._hooks.around(self._native or self._reopen(), method, options, start, timeout)
+    def _opening(
+        self, method: str, options: CallOptions, start: Callable[[_native.Channel, CallOptions, Interception], T]
+    ) -> T:
+        """Makes a stream inside the channel's hooks. The stream takes over the interception."""
+        channel, interception = self._native or self._reopen(), NO_INTERCEPTION
+        if self._hooks is not None:
+            options, interception = self._hooks.begin(channel, method, options, self._settings.timeout, is_stream=True)
+        try:
+            return start(channel, options, interception)
+        except BaseException as error:
+            interception.end(error)
+            raise
 
     def _has_deadline(self, options: CallOptions) -> bool:
         timeout = options.get("timeout")

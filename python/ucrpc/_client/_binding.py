@@ -1,6 +1,5 @@
 """The caller's side of a `Service`: bound functions and proxies."""
 
-import functools
 import math
 import time
 import types
@@ -21,10 +20,11 @@ from .._core._file import File
 from .._core._sans_io import Steps
 from .._payload._chunked import SUFFIX, Incoming, Outgoing
 from .._payload._current_call import parent
-from .._payload._options import CALL_OPTIONS, PAYLOAD_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
+from .._payload._options import CALL_OPTIONS, PAYLOAD_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from .._payload._received import Reply, Response, receive_response, unpack_response
 from .._payload._targets import by_path, to_targets
 from ._base_channel import Caller
+from ._hooks import Hooks
 
 _UNKNOWN = UnknownSignature()
 
@@ -101,7 +101,7 @@ class Binding:
         # No checksum covers the messages of a stream, which pieces are. Neither do they have a place for a file.
         self._chunks_from = 0.0 if may_use_chunks and not (options.get("checksum") or fills_file) else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
-        self._is_bare = not (options or self._may_get_huge or caller._hooks)
+        self._is_bare = PLAIN_OPTIONS.issuperset(options) and not self._may_get_huge
 
     @property
     def has_deadline(self) -> bool:
@@ -142,17 +142,16 @@ class Binding:
         channel = self._caller._native or self._caller._reopen()
         message, arrays = self._encode(args, kwargs)
         packed = _native.pack(arrays) if arrays else None
-        if self._is_bare and (packed or not arrays):
-            return channel.call(self.path, message, None, parent(), packed), None
-        if (hooks := self._caller._hooks) is None:
-            return self._start(channel, message, arrays, packed, is_deferred, self._options)
-        steps = functools.partial(self._as_steps, channel, message, arrays, packed, is_deferred)
-        return hooks.around(channel, self.path, self._options, steps, self._caller._settings.timeout)
+        if (hooks := self._caller._hooks) is not None:
+            return self._hooked(hooks, channel, message, arrays, packed, is_deferred)
+        return self._start(channel, message, arrays, packed, is_deferred, self._options)
 
-    def _as_steps(self, *arguments: Any) -> Steps[Any]:
-        """Takes the arguments of `_start`, and gives the call's result."""
-        call = self._start(*arguments)
-        return self.decode((yield call[0]), call[1]) if isinstance(call, tuple) else (yield from call)
+    def _hooked(self, hooks: Hooks, channel: _native.Channel, *arguments: Any) -> Steps[Any]:
+        """Takes the arguments of `_start` except for the options, and gives the call's result."""
+        options, interception = hooks.begin(channel, self.path, self._options, self._caller._settings.timeout)
+        with interception:
+            call = self._start(channel, *arguments, options=options)  # type: ignore[misc]
+            return self.decode((yield call[0]), call[1]) if isinstance(call, tuple) else (yield from call)
 
     def _start(
         self,
@@ -163,6 +162,8 @@ class Binding:
         is_deferred: bool,
         options: CallOptions,
     ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
+        if self._is_bare and (packed or not arrays):
+            return channel.call(self.path, message, options, parent(), packed), None
         if is_deferred and packed is None and not self._lends:
             arrays = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(arrays).items()}
         into = None if self._into is None else to_targets(self._into)

@@ -19,12 +19,12 @@ from .._core._reactor import finish
 from .._core._threads import start_thread
 from .._core._tracebacks import releasing_arrays
 from .._payload._current_call import parent
-from .._payload._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from .._payload._options import CALL_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
 from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
 from ._cluster import ServerInfo, to_servers
-from ._interceptors import Interception
+from ._interceptors import NO_INTERCEPTION, Interception
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class Stream(Answered, Iterator[T_co]):
         decode: Decoder[T_co],
         producer: Producer | None,
         route: Route | None = None,
-        interception: Interception | None = None,
+        interception: Interception = NO_INTERCEPTION,
     ):
         self._messages = messages
         self._contents = contents
@@ -81,8 +81,7 @@ class Stream(Answered, Iterator[T_co]):
         return value
 
     def _end(self, error: RpcError | None) -> None:
-        if self._interception is not None:
-            self._interception.end(error)
+        self._interception.end(error)
         if error is not None and self._producer is not None:
             self._producer.raise_error()
 
@@ -113,8 +112,7 @@ class Stream(Answered, Iterator[T_co]):
         """Cancels the call unless it has ended. Any thread may do this."""
         try:
             # A reader that waits would otherwise take the closing for the stream's end, and report a success.
-            if self._interception is not None:
-                self._interception.cancel()
+            self._interception.cancel()
         finally:
             self._messages.close()
 
@@ -179,16 +177,25 @@ class Channel(Caller):
         native = self._native or self._reopen()
         if type(message) is not bytes:
             raise not_a_message(message)
-        if not options and self._hooks is None:
-            body, parts, route = native.call(method, message, None, parent()).wait()
-            return Reply(body, None if parts is None else unpack_response(parts, None), route)
-        with releasing_arrays:
-            return self._call(method, message, options)
-
-    def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        interception = NO_INTERCEPTION
         if self._hooks is not None:
-            return _sans_io.run(self._hooked(method, message, options))
-        native = self._native or self._reopen()
+            options, interception = self._hooks.begin(native, method, options, self._settings.timeout)
+        try:
+            if not options or PLAIN_OPTIONS.issuperset(options):
+                body, parts, route = native.call(method, message, options, parent()).wait()
+                reply = Reply(body, None if parts is None else unpack_response(parts, None), route)
+            else:
+                with releasing_arrays:
+                    reply = self._call(native, method, message, options)
+        except BaseException as error:
+            interception.end(error)
+            raise
+        if interception is not NO_INTERCEPTION:
+            interception.end()
+        return reply
+
+    def _call(self, native: _native.Channel, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        """A call with arrays or files."""
         prepared = Prepared(options, CALL_OPTIONS)
         if _device.in_use and prepared.has_devices():
             return _sans_io.run(self._exchange(method, message, prepared))
@@ -244,20 +251,16 @@ class Channel(Caller):
     def _open(
         self, method: str, request: bytes | Iterator[Encoded], decode: Decoder[T], options: CallOptions
     ) -> Stream[T]:
-        native = self._native or self._reopen()
-        if self._hooks is None:
-            return self._new_stream(native, method, request, decode, options, None)
-        start = functools.partial(self._new_stream, native, method, request, decode)
-        return self._hooks.opening(native, method, options, start, self._settings.timeout)
+        return self._opening(method, options, functools.partial(self._new_stream, method, request, decode))
 
     def _new_stream(
         self,
-        native: _native.Channel,
         method: str,
         request: bytes | Iterator[Encoded],
         decode: Decoder[T],
+        native: _native.Channel,
         options: CallOptions,
-        interception: Interception | None,
+        interception: Interception,
     ) -> Stream[T]:
         prepared = Prepared(options, STREAM_OPTIONS)
         if prepared.has_devices():

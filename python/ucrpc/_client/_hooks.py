@@ -3,16 +3,13 @@
 import dataclasses
 import time
 from collections.abc import Callable
-from typing import Self, TypeVar
+from typing import Self
 
 from .. import _native
 from .._core import _metadata
-from .._core._sans_io import Steps
 from .._payload._options import CallOptions
 from ._channel_options import ChannelOptions
-from ._interceptors import ClientCall, ClientInterceptor, Interception
-
-T = TypeVar("T")
+from ._interceptors import NO_INTERCEPTION, ClientCall, ClientInterceptor, Interception
 
 # A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
 _NOTICEABLE = 0.001
@@ -58,66 +55,23 @@ class Hooks:
         method: str,
         options: CallOptions,
         default_timeout: float | None,
-        is_stream: bool,
-    ) -> tuple[CallOptions, Interception | None]:
+        is_stream: bool = False,
+    ) -> tuple[CallOptions, Interception]:
         """Returns the options with which the call must start, and what must learn of its end.
 
         The time for the token counts against the call's timeout. `default_timeout` covers only the opening of a stream,
         so it must not become that stream's own timeout unless it is used up.
         """
-        start = time.monotonic()
-        self.renew(channel)
-        waited = time.monotonic() - start
-        call = ClientCall(self.metadata | _metadata.to_dict(options.get("metadata") or {}), options.get("timeout"))
-        interception = Interception(self.interceptors, method.removeprefix("/"), call) if self.interceptors else None
+        waited = 0.0
+        if self.token is not None:
+            start = time.monotonic()
+            self.renew(channel)
+            waited = time.monotonic() - start
+        own = options.get("metadata")
+        call = ClientCall(self.metadata | (_metadata.to_dict(own) if own else {}), options.get("timeout"))
+        interception = Interception(self.interceptors, method, call) if self.interceptors else NO_INTERCEPTION
         timeout = call.timeout
         if waited > _NOTICEABLE and (limit := default_timeout if timeout is None else timeout) is not None:
             is_kept = is_stream and timeout is None and waited < limit
             timeout = None if is_kept else max(limit - waited, 0.0)
         return {**options, "metadata": call.metadata, "timeout": timeout}, interception
-
-    def around(
-        self,
-        channel: _native.Channel,
-        method: str,
-        options: CallOptions,
-        start: Callable[[CallOptions], Steps[T]],
-        default_timeout: float | None,
-    ) -> Steps[T]:
-        """Runs a call that gets one message."""
-        options, interception = self.begin(channel, method, options, default_timeout, False)
-        if interception is None:
-            return (yield from start(options))
-
-        try:
-            result = yield from start(options)
-        except GeneratorExit:
-            interception.cancel()
-            raise
-        except BaseException as error:
-            interception.end(error)
-            raise
-        interception.end()
-        return result
-
-    def opening(
-        self,
-        channel: _native.Channel,
-        method: str,
-        options: CallOptions,
-        start: Callable[[CallOptions, Interception | None], T],
-        default_timeout: float | None,
-    ) -> T:
-        """Makes a stream, which takes over the interception."""
-        options, interception = self.begin(channel, method, options, default_timeout, True)
-        if interception is None:
-            return start(options, None)
-
-        try:
-            return start(options, interception)
-        except Exception as error:
-            interception.end(error)
-            raise
-        except BaseException:
-            interception.cancel()
-            raise

@@ -1,6 +1,5 @@
 """The interceptors of a channel, for blocking calls, futures and asyncio."""
 
-import contextlib
 import contextvars
 import dataclasses
 import os
@@ -9,6 +8,8 @@ from contextlib import AbstractContextManager
 from typing import Any, TypeAlias
 
 from .._core._errors import Cancelled
+
+_GIVEN_UP = "the caller has given up"
 
 
 @dataclasses.dataclass(slots=True)
@@ -35,53 +36,78 @@ ClientInterceptor: TypeAlias = Callable[[str, ClientCall], AbstractContextManage
 
 
 class Interception:
-    """The interceptors that one call has entered. Dropping this before `end` counts as a cancellation."""
+    """The interceptors that one call has entered.
+
+    The end of a `with` block leaves them. Dropping this before that, or before `end`, counts as a cancellation.
+    """
 
     __slots__ = ("_entered", "_process", "_variables")
 
     def __init__(self, interceptors: Sequence[ClientInterceptor], method: str, call: ClientCall):
         # A reader and a thread that closes its stream may both end the call, and only one can pop this.
-        self._entered: list[contextlib.ExitStack] = []
+        self._entered: list[list[AbstractContextManager[object]]] = []
         self._process = os.getpid()
         # What an interceptor sets, such as the current span, must not stay set in the reader of a stream. It can be
         # reset only in the same context, and a future ends in another one.
         self._variables = contextvars.copy_context()
-        self._entered.append(self._variables.run(_enter, interceptors, method, call))
+        if interceptors:
+            self._entered.append(self._variables.run(_enter, interceptors, method.removeprefix("/"), call))
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, frames: object) -> None:
+        if self._entered:
+            self.end(error)
 
     def end(self, error: BaseException | None = None) -> None:
         """Leaves the interceptors, unless that has happened. Raises only what they raise in place of `error`."""
         try:
-            stack = self._entered.pop()
+            managers = self._entered.pop()
         except IndexError:
             return
+        if error is not None and not isinstance(error, Exception):
+            error = Cancelled(_GIVEN_UP)
         # A forked child has copies of its parent's calls, which go on there.
         if self._process == os.getpid():
-            details = (None, None, None) if error is None else (type(error), error, error.__traceback__)
-            self._variables.run(stack.__exit__, *details)
+            self._variables.run(_leave, managers, error)
 
     def cancel(self) -> None:
         if self._entered:
-            self.end(Cancelled("the caller has given up"))
+            self.end(Cancelled(_GIVEN_UP))
 
     __del__ = cancel
 
 
-def _enter(interceptors: Sequence[ClientInterceptor], method: str, call: ClientCall) -> contextlib.ExitStack:
-    with contextlib.ExitStack() as stack:
+NO_INTERCEPTION = Interception((), "", ClientCall({}, None))
+
+
+def _enter(
+    interceptors: Sequence[ClientInterceptor], method: str, call: ClientCall
+) -> list[AbstractContextManager[object]]:
+    managers: list[AbstractContextManager[object]] = []
+    try:
         for interceptor in interceptors:
             manager = interceptor(method, call)
-            if not isinstance(manager, AbstractContextManager):
+            if not (hasattr(manager, "__enter__") and hasattr(manager, "__exit__")):
                 raise TypeError(
                     f"a channel's interceptor must return a context manager, not {type(manager).__name__}: "
                     "use contextlib.contextmanager, also for asyncio"
                 )
             manager.__enter__()
-            stack.push(_without_suppression(manager))
-        return stack.pop_all()
+            managers.append(manager)
+    except BaseException as error:
+        _leave(managers, error)
+        raise
+    return managers
 
 
-def _without_suppression(manager: AbstractContextManager[object]) -> Callable[..., None]:
-    def leave(*exception: Any) -> None:
-        manager.__exit__(*exception)
-
-    return leave
+def _leave(managers: list[AbstractContextManager[object]], error: BaseException | None) -> None:
+    """Leaves the innermost first. Unlike in an `ExitStack`, none can suppress the exception."""
+    details = (None, None, None) if error is None else (type(error), error, error.__traceback__)
+    try:
+        while managers:
+            managers.pop().__exit__(*details)
+    except BaseException as replacement:
+        _leave(managers, replacement)
+        raise

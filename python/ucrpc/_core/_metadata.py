@@ -3,6 +3,8 @@
 from collections.abc import Collection, Mapping
 from typing import Any, TypeAlias
 
+from .. import _native
+
 Entries: TypeAlias = list[tuple[bytes, bytes]]
 Metadata: TypeAlias = Mapping[str, str | bytes] | Collection[tuple[str, str | bytes]]
 
@@ -32,22 +34,10 @@ def _as_mapping(metadata: Any) -> Any:
 
 def to_dict(given: Metadata) -> dict[str, str | bytes]:
     """Copies metadata in any of its forms, without checking its entries."""
-    return dict((given if isinstance(given, Mapping) else _as_mapping(given)).items())
+    return dict((given if type(given) is dict or isinstance(given, Mapping) else _as_mapping(given)).items())
 
 
-def encode(given: Metadata) -> Entries:
-    metadata = given if type(given) is dict or isinstance(given, Mapping) else _as_mapping(given)
-    entries = []
-    for key, value in metadata.items():
-        if isinstance(key, str) and isinstance(value, str):
-            entries.append((key.encode(errors=_ERRORS), value.encode(errors=_ERRORS)))
-        elif isinstance(key, str) and isinstance(value, bytes) and key.endswith("-bin"):
-            entries.append((key.encode(errors=_ERRORS), value))
-        else:
-            raise TypeError(
-                f'metadata maps str to str, or to bytes if the key ends in "-bin", but has {key!r}: {value!r}'
-            )
-    return entries
+encode = _native.encode_metadata
 
 
 def decode(entries: Entries) -> dict[str, Any]:

@@ -3,7 +3,7 @@
 import dataclasses
 import inspect
 from collections.abc import Mapping
-from typing import Any, Literal, TypeAlias, TypedDict
+from typing import Any, Literal, TypedDict
 
 import numpy as np
 
@@ -143,37 +143,18 @@ def check_no_arrays(arrays: object) -> None:
         raise ValueError("a message has either arrays or an attachment: send the attachment as one of the arrays")
 
 
-# The name of the compression, whether there is a checksum, and whether it covers the attachment.
-Protection: TypeAlias = tuple[str | None, bool, bool]
-
-
-def _protection(options: StreamOptions) -> Protection:
-    compression = options.get("compression")
-    if not isinstance(compression, str | None):
-        raise TypeError(f'compression must be a name such as "gzip", not {type(compression).__name__}')
-    checksum = options.get("checksum", False)
-    if checksum not in (False, True, "message"):
-        raise ValueError(f'checksum is {checksum!r}: use True, False or "message"')
-    return compression, bool(checksum), checksum != "message" and bool(checksum)
-
-
 class Prepared:
     """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
 
     __slots__ = (
         "_expected",
         "claim",
+        "given",
         "has_buffer",
-        "idle_timeout",
         "into",
         "is_lent",
-        "key",
         "metadata",
-        "protection",
-        "repeatable",
-        "request_id",
         "send",
-        "server",
         "source_file",
         "target_file",
         "targets",
@@ -182,14 +163,8 @@ class Prepared:
 
     def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
         check_names(options, known)
+        self.given = options
         self.timeout = options.get("timeout")
-        self.idle_timeout = options.get("idle_timeout")
-        self.repeatable = options.get("repeatable")
-        self.server = options.get("server")
-        self.request_id = options.get("request_id")
-        key = options.get("key")
-        self.key = key.encode() if isinstance(key, str) else key
-        self.protection = _protection(options) if "compression" in options or "checksum" in options else None
 
         self.is_lent = False
         self.source_file: _native.OpenFile | None = None
@@ -253,3 +228,5 @@ CALL_OPTIONS = CallOptions.__optional_keys__
 STREAM_OPTIONS = StreamOptions.__optional_keys__
 # A bound function has no such options, because its arguments are what it sends.
 PAYLOAD_OPTIONS = frozenset({"attachment", "send"})
+# The native module takes a dictionary with only these options in place of a `Prepared`.
+PLAIN_OPTIONS = CALL_OPTIONS - PAYLOAD_OPTIONS - {"into"}
