@@ -69,7 +69,7 @@ pub(crate) struct Op {
     /// `None` if dropping the future is enough to cancel it.
     cancellation: Option<Cancellation>,
     /// Polling it copies no large data, so a thread may keep the GIL meanwhile.
-    is_light: bool,
+    pub(crate) is_light: bool,
 }
 
 impl Op {
@@ -122,6 +122,23 @@ impl Op {
         !matches!(*lock(&self.state), State::Running(_))
     }
 
+    /// Cancels the operation unless it has ended, and makes a `TimeoutError` its result. It must be polled until it ends.
+    pub(crate) fn time_out(&self) {
+        let timeout: Outcome = Box::new(|_| Err(PyTimeoutError::new_err(())));
+        let mut state = lock(&self.state);
+        *state = match (std::mem::replace(&mut *state, State::Gone), &self.cancellation) {
+            (State::Running(work), Some(cancellation)) => {
+                cancellation.0.store(true, Ordering::Relaxed);
+                State::Running(Box::pin(async {
+                    drop(work.await);
+                    timeout
+                }))
+            }
+            (State::Running(_), None) => State::Ended(timeout),
+            (ended, _) => ended,
+        };
+    }
+
     /// Polls for as long as the operation only yields. Beside a computing thread, releasing the GIL would cost 5 ms.
     fn try_with_gil(&self) -> bool {
         let mut backoff = KEEPS_GIL.get();
@@ -160,14 +177,6 @@ impl Op {
             return Err(interruption);
         }
         self.result(py)
-    }
-
-    /// Polls once, so that a call is queued. Somebody must wait for the operation soon, because nothing wakes them before that.
-    fn start(&self, py: Python<'_>) {
-        match self.is_light {
-            true => _ = self.poll(Waker::noop()),
-            false => _ = py.detach(|| self.poll(Waker::noop())),
-        }
     }
 
     /// The result of an operation that has ended.

@@ -161,3 +161,19 @@ def test_future_refuses_the_methods_of_a_client_that_it_cannot_start() -> None:
     for method in [*refused, AsyncProbeClient("tcp://127.0.0.1:1").echo]:
         with pytest.raises(TypeError, match="stream"):
             ucrpc.future(method, Note())
+
+
+def test_callbacks_run_on_one_thread_which_outlives_their_exceptions(served: tuple[Log, str]) -> None:
+    def leave(_: object) -> None:
+        threads.add(threading.current_thread().name)
+        sys.exit()
+
+    log, address = served
+    threads: set[str] = set()
+    remote = ucrpc.Channel(address, timeout=PATIENCE).proxy(Log, NAME)
+    futures = [ucrpc.future(remote.hold) for _ in range(3)]
+    for future in futures:
+        future.add_done_callback(leave)
+    log.is_open.set()
+    assert ucrpc.future(remote.hold).result(PATIENCE) is None
+    assert all(it.done() for it in futures) and threads == {"ucrpc-futures"}

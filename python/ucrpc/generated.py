@@ -3,7 +3,8 @@
 import dataclasses
 import functools
 import sys
-from collections.abc import AsyncIterable, Callable, Coroutine, Iterable, Sequence
+import types
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeAlias, TypeVar, Unpack, cast
 
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, symbol_database
@@ -19,6 +20,7 @@ from ._codec._stream_items import Attached, Encoded, encode_item, encode_items
 from ._core._errors import RpcError, Unimplemented, bad_request, bad_response
 from ._core._file import File
 from ._core._futures import Started
+from ._core._sans_io import Steps
 from ._core._tracebacks import releasing_arrays
 from ._native import Unread
 from ._payload._options import CallOptions, StreamOptions
@@ -157,8 +159,8 @@ class Rpc(Generic[Q, R]):
     def _reply(self, reply: Reply[bytes]) -> Reply[R]:
         return Reply(self._decode(reply.message), reply._contents, reply._route)
 
-    async def _reply_of(self, call: Coroutine[Any, Any, Reply[bytes]]) -> Reply[R]:
-        return self._reply(await call)
+    def _reply_of(self, call: Steps[Reply[bytes]]) -> Steps[Reply[R]]:
+        return self._reply((yield from call))
 
     def _options(self, options: StreamOptions) -> CallOptions:
         return cast(CallOptions, {"repeatable": True, **options} if self.repeatable else options)
@@ -242,10 +244,10 @@ class Client:
 
     def _starter(self, function: Callable[..., Any]) -> Callable[..., Started] | None:
         """The way in which `future` starts a method of this client. A method that a subclass has written has none."""
-        generated = (kind for kind in type(self).__mro__ if Client in kind.__bases__)
-        if not any(vars(kind).get(function.__name__) is function for kind in generated):
-            return None
-        return functools.partial(function, _Starting(self.channel))
+        for kind in type(self).__mro__:
+            if vars(kind).get(function.__name__) is function and Client in kind.__bases__:
+                return types.MethodType(function, _Starting(self.channel))
+        return None
 
     def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]], options: CallOptions) -> Reply[R]:
         with releasing_arrays:

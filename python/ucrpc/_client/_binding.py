@@ -20,7 +20,15 @@ from .._core._file import File
 from .._core._sans_io import Steps
 from .._payload._chunked import SUFFIX, Incoming, Outgoing
 from .._payload._current_call import parent
-from .._payload._options import CALL_OPTIONS, PAYLOAD_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
+from .._payload._options import (
+    CALL_OPTIONS,
+    PAYLOAD_OPTIONS,
+    PLAIN_OPTIONS,
+    STREAM_OPTIONS,
+    CallOptions,
+    Prepared,
+    check_names,
+)
 from .._payload._received import Reply, Response, receive_response, unpack_response
 from .._payload._targets import by_path, to_targets
 from ._base_channel import Caller

@@ -15,9 +15,9 @@ from .._core import _sans_io
 from .._core._errors import RpcError
 from .._core._file import File, for_writing
 from .._core._futures import Started
-from .._core._reactor import finish
+from .._core._sans_io import Steps
 from .._core._threads import start_thread
-from .._core._tracebacks import releasing_arrays
+from .._core._tracebacks import release_arrays, releasing_arrays
 from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
@@ -138,16 +138,13 @@ def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
 
 
 def _start(binding: Binding, /, *args: Any, **kwargs: Any) -> Started:
-    """Takes the arguments and queues the call, and leaves the waiting to an event loop."""
+    """Takes the arguments of a future."""
     call = binding.start(args, kwargs, is_deferred=True)
-    if not isinstance(call, tuple):
-        return _sans_io.start(call), binding.has_deadline
-    call[0].start()
-    return _result_of(*call, binding), binding.has_deadline
+    return _result_of(*call, binding) if isinstance(call, tuple) else call, binding.has_deadline
 
 
-async def _result_of(op: _native.Op, prepared: Prepared | None, binding: Binding) -> Any:
-    return binding.decode(await finish(op), prepared)
+def _result_of(op: _native.Op, prepared: Prepared | None, binding: Binding) -> Steps[Any]:
+    return binding.decode((yield op), prepared)
 
 
 def _snapshots(options: CallOptions) -> CallOptions:
@@ -217,8 +214,8 @@ class Channel(Caller):
     def _start_call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Started:
         if type(message) is not bytes:
             raise not_a_message(message)
-        call = self._hooked(method, message, options if options.get("lend") else _snapshots(options))
-        return _sans_io.start(call), self._has_deadline(options)
+        is_kept = PLAIN_OPTIONS.issuperset(options) or options.get("lend")
+        return self._hooked(method, message, options if is_kept else _snapshots(options)), self._has_deadline(options)
 
     def upload(
         self, method: str, messages: Iterable[bytes | Attached[bytes] | File], **options: Unpack[CallOptions]
@@ -314,9 +311,9 @@ class Channel(Caller):
             # Unlike `with`, this costs nothing unless the call fails.
             try:
                 return self._invoke(binding, args, kwargs)
-            except BaseException:
-                with releasing_arrays:
-                    raise
+            except BaseException as error:
+                release_arrays(error)
+                raise
 
         vars(remote)["_ucrpc_binding"] = binding
         if not (binding.is_stream or binding.uploads):

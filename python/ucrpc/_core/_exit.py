@@ -5,7 +5,6 @@ release the GIL and take it back in a C++ destructor, where that aborts the proc
 threads have left torch, and they never continue. Failing their calls instead would free tensors, and so enter torch.
 """
 
-import asyncio
 import atexit
 import concurrent.futures
 import contextlib
@@ -13,7 +12,7 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ._errors import Cancelled
@@ -35,7 +34,7 @@ has_begun = False
 
 # An entry for each thread that may be inside torch.
 _awaited: set[object] = set()
-_loops: list[asyncio.AbstractEventLoop] = []
+_loops: list[Callable[..., object]] = []
 
 
 @contextlib.contextmanager
@@ -51,9 +50,9 @@ def delayed() -> Iterator[None]:
         _leave(entry)
 
 
-def add_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """The exit will stop the thread of this loop between two callbacks."""
-    _loops.append(loop)
+def add_loop(call_soon: Callable[..., object]) -> None:
+    """The exit will stop the thread of a loop between two callbacks. `call_soon` hands that thread a callback."""
+    _loops.append(call_soon)
 
 
 def _leave(entry: object) -> None:
@@ -74,9 +73,9 @@ def _all_leave_within(seconds: float) -> bool:
 def _stop_threads() -> None:
     global has_begun
     has_begun = True
-    for loop in _loops:
-        _awaited.add(loop)
-        loop.call_soon_threadsafe(_leave, loop)
+    for call_soon in _loops:
+        _awaited.add(call_soon)
+        call_soon(_leave, call_soon)
 
     with contextlib.suppress(KeyboardInterrupt):
         if not _all_leave_within(_SILENT_WAIT):

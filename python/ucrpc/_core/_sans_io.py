@@ -4,11 +4,10 @@ It is a generator that yields each operation, and gets its result or its excepti
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
 
 from .._native import Op
-from ._errors import RpcError
 from ._reactor import finish
 
 T = TypeVar("T")
@@ -48,26 +47,9 @@ def run(steps: Steps[T]) -> T:
         steps.close()
 
 
-def start(steps: Steps[T]) -> Coroutine[Any, Any, T]:
-    """Starts the first operation on this thread. The coroutine does the rest, and raises the `RpcError` of any step."""
+async def run_async(steps: Steps[T], wait: Callable[[Step], Awaitable[Any]] = wait_on_loop) -> T:
     try:
-        first = next(steps)
-    except RpcError as error:
-        return _raise(error)
-    (first if isinstance(first, Op) else first.op).start()
-    return run_async(steps, first=first)
-
-
-async def _raise(error: RpcError) -> Any:
-    raise error
-
-
-async def run_async(
-    steps: Steps[T], wait: Callable[[Step], Awaitable[Any]] = wait_on_loop, first: Step | None = None
-) -> T:
-    """`first` is the first step, if the caller has taken that from the generator already."""
-    try:
-        step = first or next(steps)
+        step = next(steps)
         while True:
             try:
                 result = await wait(step)
