@@ -24,7 +24,7 @@ use ucrpc::transport::__private::PerProcess;
 use crate::{
     cancel_scope::CancelScope,
     lock::lock,
-    memory::{export::block_of, footprint::Footprint},
+    memory::{footprint::Footprint, spans::Spans},
     op::Op,
 };
 
@@ -147,9 +147,8 @@ impl Claim {
 #[pymethods]
 impl Claim {
     #[new]
-    fn new(arrays: Vec<Bound<'_, PyAny>>, parent: Option<u64>) -> PyResult<Self> {
-        let blocks = arrays.iter().filter_map(|array| block_of(array).transpose());
-        let footprint = Footprint::new(blocks.collect::<PyResult<_>>()?);
+    fn new(arrays: &Bound<'_, PyAny>, parent: Option<u64>) -> PyResult<Self> {
+        let footprint = Footprint::new(Spans::of(arrays)?.get().blocks().map(|(_, block)| block.clone()).collect());
         Ok(Self { id: lock(CLAIMS.get()).add(Some(footprint), parent) })
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod format;
 pub(crate) mod lists;
 pub(crate) mod marks;
 pub(crate) mod packed;
+pub(crate) mod paths;
 pub(crate) mod references;
 pub(crate) mod scalars;
 pub(crate) mod unset;

@@ -1,4 +1,6 @@
-//! Describes arrays for the wire, packs small ones, and unpacks them. `_arrays/_layout.py` reads descriptions.
+//! Describes arrays for the wire, packs small ones, and unpacks them.
+
+pub(crate) mod forms;
 
 use std::io::Read;
 
@@ -11,15 +13,12 @@ use pyo3::{
 };
 use ucrpc::{Bytes, raw::__private::check_arrow_stream};
 
+use self::forms::Forms;
 use crate::{
     callback,
     errors::invalid,
     json::scalars::{close, write_ascii_string, write_integer},
-    memory::{
-        buffer::Buffer,
-        device::DeviceArray,
-        export::{copying, with_bytes, with_bytes_mut},
-    },
+    memory::{buffer::Buffer, device::DeviceArray, export::with_bytes},
 };
 
 /// The metadata that has the description.
@@ -34,9 +33,13 @@ const SMALL: usize = (32 << 10) - KEY.len();
 static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static PARSE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
+/// The name of a dtype on the wire. Raises `TypeError` if it cannot travel.
+pub(crate) fn wire_name<'py>(dtype: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    callback::call(NAME_OF.import(dtype.py(), "ucrpc._arrays._dtypes", "name_of")?, (dtype,))
+}
+
 fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     let py = arrays.py();
-    let name_of = NAME_OF.import(py, "ucrpc._arrays._dtypes", "name_of")?;
     let mut text = Vec::with_capacity(64);
 
     text.push(b'[');
@@ -44,10 +47,7 @@ fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
         text.push(b'[');
         write_ascii_string(&mut text, name.cast::<PyString>()?)?;
         text.push(b',');
-        write_ascii_string(
-            &mut text,
-            callback::call(name_of, (array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?,
-        )?;
+        write_ascii_string(&mut text, wire_name(&array.getattr(intern!(py, "dtype"))?)?.cast::<PyString>()?)?;
 
         text.extend_from_slice(b",[");
         for size in array.getattr(intern!(py, "shape"))?.cast::<PyTuple>()? {
@@ -116,23 +116,6 @@ pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
     }
 }
 
-/// Makes an array for each `Form` of `_arrays/_layout.py`, and has it filled.
-pub(crate) fn new_arrays<'py>(
-    forms: &Bound<'py, PyDict>,
-    mut fill: impl FnMut(&mut [u8]) -> PyResult<()> + Send,
-) -> PyResult<Bound<'py, PyDict>> {
-    let py = forms.py();
-    let arrays = PyDict::new(py);
-    for (name, form) in forms {
-        let form = form.cast::<PyTuple>()?;
-        let array = callback::call(&form.get_item(0)?, form.get_slice(1, 3))?;
-
-        with_bytes_mut(&array, |target| copying(py, target.len(), || fill(target)))??;
-        arrays.set_item(name, array)?;
-    }
-    Ok(arrays)
-}
-
 /// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description, and has none
 /// of Arrow's data, which is never copied.
 #[pyfunction]
@@ -150,13 +133,13 @@ pub(crate) fn unpack<'py>(
     }
 
     let parse = PARSE.import(metadata.py(), "ucrpc._arrays._layout", "_parse")?;
-    let (forms, len): (Bound<'py, PyDict>, Bound<'py, PyAny>) = callback::call(parse, (text,))?.extract()?;
-    if len.ne(attachment.len())? {
+    let forms = callback::call(parse, (text,))?.cast_into::<Forms>()?;
+    if forms.get().size != attachment.len() as u128 {
         return Ok(None);
     }
 
     let mut rest = &attachment[..];
-    new_arrays(&forms, |target| Ok(rest.read_exact(target)?)).map(Some)
+    forms.get().filled(metadata.py(), |target| Ok(rest.read_exact(target)?)).map(Some)
 }
 
 /// Raises `ValueError` with the reason unless pyarrow may read these bytes. Returns the message of their schema if that has at most

@@ -26,7 +26,9 @@ use crate::{
     lock::lock,
     memory::{
         buffer::Buffer,
-        export::{Copies, PIECE, copying, pieces},
+        cursor::Batch,
+        export::{PIECE, copying, pieces},
+        runs::{Copies, Runs},
     },
     op::Op,
     stream::{Receiver, unless_replied},
@@ -158,15 +160,10 @@ impl Sender {
         })
     }
 
-    /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
+    /// Sends a batch on the host as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
     /// something to read.
-    fn send_pieces(
-        &self,
-        buffers: Vec<Bound<'_, PyAny>>,
-        as_batches: bool,
-        replies: Option<&Receiver>,
-    ) -> PyResult<Op> {
-        Ok(self.send_each(copies(&buffers, as_batches)?, replies))
+    fn send_pieces(&self, py: Python<'_>, batch: &Batch, as_batches: bool, replies: Option<&Receiver>) -> PyResult<Op> {
+        Ok(self.send_each(copies(batch.on_host()?.sources(py)?, as_batches), replies))
     }
 
     /// Sends each piece of `unread` as a message, without a copy.
@@ -207,7 +204,7 @@ fn to_item(encoded: &Bound<'_, PyAny>) -> PyResult<(Item, Option<Box<OpenFile>>)
         return Ok((Item::of_file(file.get().clone()), None));
     }
     let Ok(pair) = encoded.cast::<PyTuple>() else {
-        let mut copies = Copies::new(&encoded.extract::<Vec<_>>()?, PIECE)?;
+        let mut copies = Copies::new(Runs::of(&encoded.extract::<Vec<_>>()?)?, PIECE);
         let copied = copying(encoded.py(), copies.bytes_left(), || copies.by_ref().collect::<Vec<_>>());
         return Ok((Item::new(copied), None));
     };
@@ -223,14 +220,14 @@ fn to_item(encoded: &Bound<'_, PyAny>) -> PyResult<(Item, Option<Box<OpenFile>>)
     Ok((item, None))
 }
 
-fn copies(buffers: &[Bound<'_, PyAny>], as_batches: bool) -> PyResult<Copies> {
-    Copies::new(buffers, if as_batches { BATCH } else { PIECE })
+fn copies(sources: Runs, as_batches: bool) -> Copies {
+    Copies::new(sources, if as_batches { BATCH } else { PIECE })
 }
 
 /// Makes the copies of `Sender.send_pieces` at once, for `Sender.forward`.
 #[pyfunction]
 pub(crate) fn copy_pieces(buffer: &Bound<'_, PyAny>, as_batches: bool) -> PyResult<Unread> {
-    let mut copies = copies(std::slice::from_ref(buffer), as_batches)?;
+    let mut copies = copies(Runs::of(std::slice::from_ref(buffer))?, as_batches);
     Ok(Unread::of(buffer.py().detach(|| copies.by_ref().collect::<Vec<_>>())))
 }
 

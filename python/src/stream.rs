@@ -29,7 +29,7 @@ use crate::{
     file::OpenTarget,
     item::Item,
     lock::lock,
-    memory::export::Writable,
+    memory::cursor::Batch,
     op::{Cancellation, Op},
     unread::Unread,
 };
@@ -252,15 +252,16 @@ impl Receiver {
         Ok(Op::new(work).cancelled_by(cancellation).followed_by(afterwards))
     }
 
-    /// Fills `targets` with the `unread` bytes and then with those of the next messages, and leaves the rest in `unread`. Gives
+    /// Fills a batch on the host with the `unread` bytes and then with those of the next messages, and leaves the rest in `unread`. Gives
     /// false if the stream ends before.
-    fn fill(&self, unread: &Unread, targets: Vec<Bound<'_, PyAny>>) -> PyResult<Op> {
-        let mut targets = targets.iter().map(Writable::new).collect::<PyResult<Vec<_>>>()?;
+    fn fill(&self, py: Python<'_>, unread: &Unread, batch: &Batch) -> PyResult<Op> {
+        let mut targets = batch.on_host()?.targets(py)?;
         let reading = self.reading.clone();
         let unread = unread.0.clone();
 
         Ok(Op::new(async move {
-            for target in targets.iter_mut().map(Writable::as_mut) {
+            for index in 0..targets.count() {
+                let (_, target) = targets.get_mut(index);
                 let mut done = lock(&unread).read(target);
                 while done < target.len() {
                     poll_fn(|cx| lock(&reading).poll_ready(cx)).await;

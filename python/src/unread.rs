@@ -15,7 +15,7 @@ use crate::{
     errors::invalid,
     item::Item,
     json::format,
-    layout,
+    layout::forms::Forms,
     lock::lock,
     memory::{
         buffer::Buffer,
@@ -185,8 +185,8 @@ impl Unread {
         })
     }
 
-    /// Makes and fills an array for each `Form` of `_arrays/_layout.py`.
-    fn read_arrays<'py>(&self, forms: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
-        layout::new_arrays(forms, |target| self.read_exactly(target))
+    /// Makes and fills the arrays of a description.
+    fn read_arrays<'py>(&self, py: Python<'py>, forms: &Forms) -> PyResult<Bound<'py, PyDict>> {
+        forms.filled(py, |target| self.read_exactly(target))
     }
 }

@@ -17,6 +17,7 @@ from ucrpc._codec import _arrival, _json, _notes, _unset
 from ucrpc._codec._arguments import TypedSignature
 from ucrpc._core import _sans_io
 from ucrpc._payload import _chunked
+from ucrpc._payload._incoming import Incoming
 
 
 def lines_of(item: bytes) -> list[bytes]:
@@ -34,9 +35,10 @@ def in_pieces(item: bytes) -> bytes | None:
     sender.finish()
 
     try:
-        incoming = _sans_io.run(_chunked.Incoming.begin(stream, None, 1 << 20, "server"))
+        message, forms, reader = _sans_io.run(_chunked.begin(stream, None, 1 << 20, "server"))
+        incoming = Incoming(message, forms, reader)
         _sans_io.run(incoming.read())
-        _sans_io.run(incoming.end())
+        _sans_io.run(reader.end())
     except (_layout.Malformed, ResourceExhausted):
         return None
     assert b"".join(array.tobytes() for array in incoming.arrays.values()) == contents
@@ -118,12 +120,11 @@ if __name__ == "__main__":
         _unset.find,
         _layout.views,
         _layout._parse.__wrapped__,
-        _layout._is_shape,
         _layout.forms_in,
-        _layout._form,
+        _layout._kind_of,
         _json.parse,
-        _chunked.Incoming.begin,
-        _chunked.Incoming.read_until,
+        _chunked.begin,
+        _chunked.Reader.fill,
         _json.names_at,
         _notes.read,
         _notes._notes_in,

@@ -29,7 +29,6 @@ import ucrpc
 from ucrpc import _native
 from ucrpc._arrays._dtypes import Array
 from ucrpc._codec._arguments import TypedSignature, UnknownSignature
-from ucrpc._payload import _aliasing
 
 T = TypeVar("T")
 ODD = 2**53 + 1
@@ -584,7 +583,8 @@ def test_ties_in_into_need_equal_values(layout: str, most_whole: int, monkeypatc
 
 def test_all_overlaps_are_found_and_interleaved_pages_are_none() -> None:
     cache = np.zeros((2, 3, 50, 4))
-    assert not _aliasing.groups({f"{layer}.{it}": cache[:, layer, it] for layer in range(3) for it in range(50)})
+    pages = {f"{layer}.{it}": cache[:, layer, it] for layer in range(3) for it in range(50)}
+    assert not _native.Spans(pages).overlapping()
 
     chance = random.Random(1)
     for _ in range(2000):
@@ -592,7 +592,7 @@ def test_all_overlaps_are_found_and_interleaved_pages_are_none() -> None:
         for name in "abc":
             cuts = (slice(chance.randrange(it), None, chance.choice([1, 2, 3, -1, 50])) for it in cache.shape)
             views[name] = cache[tuple(cuts)].transpose(chance.sample(range(4), 4))
-        groups = _aliasing.groups(views)
+        groups = _native.Spans(views).overlapping()
         for first, second in itertools.combinations(views, 2):
             is_grouped = any(first in it and second in it for it in groups)
             assert is_grouped or not np.shares_memory(views[first], views[second])

@@ -23,7 +23,8 @@ def prepare() -> None:
     # These values reach each name and import that the native code for JSON and arrays looks up at its first use.
     for value in (np.zeros(1, np.uint8), {"\ud800": b"\0"}):
         message, arrays = _json.encode(value)
-        _native.pack(arrays)
+        _native.pack(_native.Spans(arrays).arrays)
+        _native.names_in(_json.parse(message))
         _json.decode(message, _layout.copies(_native.describe(arrays), _native.Unread(b"\0")))
     model = types.SimpleNamespace(__pydantic_fields_set__=set())
     _native.note_unset(model, {}, lambda kind: True)

@@ -36,8 +36,8 @@ const FIRST_CHECK: usize = 64;
 /// How often one value may be replaced by a simpler one.
 const MAX_REPLACEMENTS: usize = 8;
 
-static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+pub(crate) static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+pub(crate) static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// The exception for a value that would arrive as another.
 fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {

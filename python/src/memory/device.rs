@@ -2,7 +2,7 @@
 
 use pyo3::prelude::*;
 
-use super::footprint::{Block, Dimension};
+use super::footprint::{Dimension, Elements};
 
 #[pyclass(frozen, subclass, module = "ucrpc._native")]
 pub(crate) struct DeviceArray;
@@ -15,15 +15,13 @@ impl DeviceArray {
     }
 }
 
-/// Where its elements lie. `None` if it has none. If two address spaces have the same numbers, their calls merely take turns.
-pub(super) fn block_of(array: &Bound<'_, DeviceArray>) -> PyResult<Option<Block>> {
+/// Where the elements of a [`DeviceArray`] lie. If two address spaces have the same numbers, their calls merely take turns.
+pub(super) fn elements_of(array: &Bound<'_, PyAny>) -> PyResult<Elements> {
     let shape: Vec<isize> = array.getattr("shape")?.extract()?;
-    if shape.contains(&0) {
-        return Ok(None);
-    }
-
-    let address: usize = array.getattr("address")?.extract()?;
     let strides: Vec<isize> = array.getattr("strides")?.extract()?;
-    let dimensions = shape.into_iter().zip(strides).map(|(count, stride)| Dimension { count, stride }).collect();
-    Ok(Some(Block::new(address.cast_signed(), array.getattr("itemsize")?.extract()?, dimensions)))
+    Ok(Elements {
+        first: array.getattr("address")?.extract::<usize>()?.cast_signed(),
+        item_size: array.getattr("itemsize")?.extract()?,
+        dimensions: shape.into_iter().zip(strides).map(|(count, stride)| Dimension { count, stride }).collect(),
+    })
 }

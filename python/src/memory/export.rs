@@ -6,8 +6,7 @@ use pyo3::{ffi, prelude::*};
 use ucrpc::{Bytes, RecvBuf, transport::__private::gather::Memory};
 
 use super::{
-    device::{self, DeviceArray},
-    footprint::{Block, Dimension},
+    footprint::{Dimension, Elements},
     release::{allow_forks, count_released, release},
 };
 
@@ -19,7 +18,7 @@ const LONG_COPY: usize = 256 << 10;
 
 /// An export of a buffer. As a Python object, it ends on a thread with the GIL, whichever thread drops it.
 #[pyclass(frozen)]
-struct View(Box<ffi::Py_buffer>);
+pub(super) struct View(Box<ffi::Py_buffer>);
 
 // SAFETY: the struct is only read until it is released, which happens with the GIL.
 unsafe impl Send for View {}
@@ -36,7 +35,29 @@ impl View {
         Ok(Self(raw))
     }
 
-    fn memory(&self) -> NonNull<[u8]> {
+    /// Takes an array of any layout.
+    pub(super) fn strided(object: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Self::new(object, ffi::PyBUF_STRIDES)
+    }
+
+    /// Where the elements of a [`Self::strided`] view lie.
+    pub(super) fn elements(&self) -> Elements {
+        let raw = &*self.0;
+        assert!(raw.ndim == 0 || !(raw.shape.is_null() || raw.strides.is_null()), "the view is strided");
+        let dimension = |index| {
+            // SAFETY: a shape and strides that are not null have a number for each dimension.
+            unsafe { Dimension { count: *raw.shape.add(index), stride: *raw.strides.add(index) } }
+        };
+        let dimensions = (0..raw.ndim.cast_unsigned() as usize).map(dimension).collect();
+        Elements { first: raw.buf.addr().cast_signed(), item_size: raw.itemsize, dimensions }
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.0.readonly == 0
+    }
+
+    /// The bytes of a contiguous view.
+    pub(super) fn memory(&self) -> NonNull<[u8]> {
         let start = NonNull::new(self.0.buf.cast()).unwrap_or(NonNull::dangling());
         NonNull::slice_from_raw_parts(start, self.0.len.cast_unsigned())
     }
@@ -64,22 +85,6 @@ pub(crate) fn with_bytes_mut<T>(object: &Bound<'_, PyAny>, write: impl FnOnce(&m
     Ok(write(unsafe { view.memory().as_mut() }))
 }
 
-/// Where the elements of an array lie. `None` if it has none.
-pub(crate) fn block_of(object: &Bound<'_, PyAny>) -> PyResult<Option<Block>> {
-    if let Ok(array) = object.cast::<DeviceArray>() {
-        return device::block_of(array);
-    }
-
-    let view = View::new(object, ffi::PyBUF_STRIDES)?;
-    let raw = &*view.0;
-    let dimension = |index| {
-        // SAFETY: with this flag, the shape and the strides have a number for each dimension.
-        unsafe { Dimension { count: *raw.shape.add(index), stride: *raw.strides.add(index) } }
-    };
-    let dimensions = (0..raw.ndim.cast_unsigned() as usize).map(dimension).collect();
-    Ok((raw.len > 0).then(|| Block::new(raw.buf.addr().cast_signed(), raw.itemsize, dimensions)))
-}
-
 /// Contiguous memory, which Python can neither free nor move while this value lives.
 ///
 /// Nothing can keep Python from using the memory meanwhile. As with `socket.send` and `socket.recv_into`, the program must not.
@@ -102,6 +107,10 @@ impl Export {
     pub(crate) fn readable(object: &Bound<'_, PyAny>) -> PyResult<Self> {
         Self::new(object, ffi::PyBUF_SIMPLE)
     }
+
+    pub(super) fn memory(&self) -> NonNull<[u8]> {
+        NonNull::slice_from_raw_parts(self.start, self.len)
+    }
 }
 
 impl Drop for Export {
@@ -119,7 +128,7 @@ impl AsRef<[u8]> for Export {
 }
 
 /// Its owner must not use two at once that overlap.
-pub(crate) struct Writable(Export);
+pub(crate) struct Writable(pub(super) Export);
 
 impl Writable {
     pub(crate) fn new(object: &Bound<'_, PyAny>) -> PyResult<Self> {
@@ -184,52 +193,4 @@ pub(crate) fn join(py: Python<'_>, objects: &[Bound<'_, PyAny>]) -> PyResult<Byt
         }
         joined.freeze(0)
     }))
-}
-
-/// Copies the bytes of objects, one piece at a time. Nothing refers to the objects once this is dropped.
-pub(crate) struct Copies {
-    sources: Vec<Export>,
-    /// The source of the next byte, and its place there.
-    index: usize,
-    at: usize,
-    left: usize,
-    piece: usize,
-}
-
-impl Copies {
-    pub(crate) fn new(objects: &[Bound<'_, PyAny>], piece: usize) -> PyResult<Self> {
-        let sources = objects.iter().map(Export::readable).collect::<PyResult<Vec<_>>>()?;
-        let left = sources.iter().map(|source| source.len).sum();
-        Ok(Self { sources, index: 0, at: 0, left, piece })
-    }
-
-    pub(crate) fn bytes_left(&self) -> usize {
-        self.left
-    }
-}
-
-impl Iterator for Copies {
-    type Item = Bytes;
-
-    fn next(&mut self) -> Option<Bytes> {
-        if self.left == 0 {
-            return None;
-        }
-
-        let mut piece = Memory::new(self.left.min(self.piece));
-        let mut done = 0;
-        while done < piece.len() {
-            let rest = &self.sources[self.index].as_ref()[self.at..];
-            let len = rest.len().min(piece.len() - done);
-            piece[done..][..len].copy_from_slice(&rest[..len]);
-            done += len;
-            self.at += len;
-            if len == rest.len() {
-                self.index += 1;
-                self.at = 0;
-            }
-        }
-        self.left -= done;
-        Some(piece.freeze(0))
-    }
 }

@@ -1,4 +1,4 @@
-//! The addresses that arrays occupy, and whether two sets of arrays have a byte in common.
+//! The addresses that arrays occupy, and which arrays have a byte in common.
 
 use std::cmp::Reverse;
 
@@ -13,7 +13,39 @@ pub(crate) struct Dimension {
     pub(crate) stride: isize,
 }
 
+/// Where the elements of an array lie.
+pub(super) struct Elements {
+    /// The address of the element whose indices are all zero.
+    pub(super) first: isize,
+    pub(super) item_size: isize,
+    pub(super) dimensions: Vec<Dimension>,
+}
+
+impl Elements {
+    /// The bytes that they have on the wire.
+    pub(super) fn bytes(&self) -> usize {
+        self.dimensions.iter().fold(self.item_size, |len, it| len.saturating_mul(it.count)).cast_unsigned()
+    }
+
+    /// Returns true if they follow each other in row-major order.
+    pub(super) fn are_contiguous(&self) -> bool {
+        let extend = |run: isize, it: &Dimension| (it.count == 1 || it.stride == run).then(|| run * it.count);
+        self.bytes() == 0 || self.dimensions.iter().rev().try_fold(self.item_size, extend).is_some()
+    }
+
+    /// Returns true if a dimension has the same elements at several indices.
+    pub(super) fn repeat(&self) -> bool {
+        self.bytes() > 0 && self.dimensions.iter().any(|it| it.count > 1 && it.stride == 0)
+    }
+
+    /// Returns `None` if there are no elements.
+    pub(super) fn into_block(self) -> Option<Block> {
+        (self.bytes() > 0).then(|| Block::new(self))
+    }
+}
+
 /// The bytes of an array that is not empty: a contiguous run, which each dimension repeats.
+#[derive(Clone)]
 pub(crate) struct Block {
     start: isize,
     run: isize,
@@ -22,9 +54,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// `first` is the address of the element whose indices are all zero.
-    pub(crate) fn new(first: isize, item_size: isize, mut dimensions: Vec<Dimension>) -> Self {
-        let mut start = first;
+    fn new(Elements { first: mut start, item_size, mut dimensions }: Elements) -> Self {
         dimensions.retain(|it| it.count > 1 && it.stride != 0);
         for it in dimensions.iter_mut().filter(|it| it.stride < 0) {
             start += it.stride * (it.count - 1);
@@ -61,6 +91,12 @@ impl Part<'_> {
         self.dimensions.first().map_or(0, |it| it.stride)
     }
 
+    /// This part without an outer dimension of `stride`, at its distance from `origin` modulo that stride.
+    fn first_row(self, origin: isize, stride: isize) -> Self {
+        let dimensions = &self.dimensions[usize::from(self.outer_stride() == stride)..];
+        Self { start: (self.start - origin) % stride, dimensions, ..self }
+    }
+
     fn overlaps(self, mut other: Self, steps_left: &mut u32) -> bool {
         if self.end() <= other.start || other.end() <= self.start {
             return false;
@@ -84,6 +120,36 @@ impl Part<'_> {
             *steps_left = steps_left.saturating_sub(1);
             *steps_left == 0 || Self { start: row.start + index * outer.stride, ..row }.overlaps(other, steps_left)
         })
+    }
+}
+
+/// Groups the indices of blocks that may overlap. Comparing each pair would take too long for the interleaved pages of a cache.
+pub(super) fn groups<'a>(blocks: impl Iterator<Item = (usize, &'a Block)>) -> Vec<Vec<usize>> {
+    let mut groups = Vec::new();
+    find_groups(blocks.map(|(index, block)| (index, block.whole())).collect(), &mut groups);
+    groups
+}
+
+/// Parts whose ranges intersect are still apart if their addresses differ modulo their largest stride.
+fn find_groups(mut parts: Vec<(usize, Part<'_>)>, groups: &mut Vec<Vec<usize>>) {
+    parts.sort_unstable_by_key(|(_, part)| part.start);
+    let mut end = isize::MIN;
+    let clusters = parts.chunk_by(|(_, earlier), (_, later)| {
+        end = end.max(earlier.end());
+        later.start < end
+    });
+
+    for cluster in clusters.filter(|cluster| cluster.len() > 1) {
+        let origin = cluster[0].1.start;
+        let stride = cluster.iter().map(|(_, part)| part.outer_stride()).max().filter(|stride| *stride > 0);
+        let rows = stride.and_then(|stride| {
+            let rows = cluster.iter().map(|(index, part)| (*index, part.first_row(origin, stride)));
+            rows.map(|row| (row.1.end() <= stride).then_some(row)).collect()
+        });
+        match rows {
+            Some(rows) => find_groups(rows, groups),
+            None => groups.push(cluster.iter().map(|(index, _)| *index).collect()),
+        }
     }
 }
 

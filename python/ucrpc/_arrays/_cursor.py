@@ -1,15 +1,19 @@
-"""Splits the bytes that arrays have on the wire into fragments, whatever their layout and wherever they are."""
+"""The parts of arrays whose memory is not their form on the wire. `src/memory/cursor.rs` walks all arrays."""
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, TypeAlias
 
 import numpy as np
 
+from .. import _native
 from . import _device, _ndarrays
 from ._dtypes import Array
 
 # Arrays are compared in parts of this many bytes, whose copies stay in the processor's cache.
 _COMPARED = 64 << 10
+
+Compared: TypeAlias = dict[str, Callable[[], None]]
+"""The names of targets that have their values already, each with what to call if the bytes for it differ."""
 
 
 class Part:
@@ -49,7 +53,7 @@ class Part:
 
     def _bytes(self, start: int, stop: int) -> Any:
         """Any contiguous array with these bytes."""
-        return self._packed if stop - start == self.size else as_bytes(self._packed)[start:stop]
+        return self._packed if stop - start == self.size else np.frombuffer(self._packed, np.uint8)[start:stop]
 
 
 class _DevicePart(Part):
@@ -74,15 +78,8 @@ class _DevicePart(Part):
         return flat.view(_device.torch().uint8)[start:stop]
 
 
-class Filled(NamedTuple):
-    """A target that has its values already. The bytes for it are only compared, and `differs` is called if they do."""
-
-    array: Any
-    differs: Callable[[], object]
-
-
 class _ComparedPart(Part):
-    """A view of a `Filled` array on the host."""
+    """A view of a `Compared` array on the host."""
 
     def __init__(self, view: Any, differs: Callable[[], object]):
         super().__init__(view)
@@ -97,7 +94,7 @@ class _ComparedPart(Part):
 
 
 class _ComparedDevicePart(_DevicePart):
-    """A view of a `Filled` tensor."""
+    """A view of a `Compared` tensor."""
 
     def __init__(self, view: Any, differs: Callable[[], object]):
         super().__init__(view)
@@ -110,20 +107,6 @@ class _ComparedDevicePart(_DevicePart):
         held = _DevicePart(self._view).source(0, self.size)
         if not _device.torch().equal(held, self._bytes(0, self.size)):
             self._differs()
-
-
-class Span(NamedTuple):
-    part: Part
-    start: int
-    stop: int
-
-
-def as_bytes(packed: Array) -> Array:
-    return np.frombuffer(packed, np.uint8)
-
-
-def length(spans: list[Span]) -> int:
-    return sum([stop - start for _, start, stop in spans])
 
 
 def _split(view: Any, most: int) -> Iterator[Any]:
@@ -143,42 +126,14 @@ def have_same_bytes(ours: Array, theirs: Array) -> bool:
     return all(_ndarrays.packed(a).tobytes() == _ndarrays.packed(b).tobytes() for a, b in pairs)
 
 
-def _parts(arrays: Iterable[Any], most: int) -> Iterator[Part]:
-    for array in arrays:
-        if type(array) is Filled:
-            kind = _ComparedDevicePart if type(array.array) is _device.OnDevice else _ComparedPart
-            yield from (kind(it, array.differs) for it in _split(_device.unwrap(array.array), most))
-        elif array.nbytes == 0:
-            continue
-        elif type(array) is _device.OnDevice:
-            yield from map(_DevicePart, _split(array.tensor, most))
-        else:
-            yield from map(Part, _split(_device.unwrap(array), most))
+def _parts(array: Any, most: int, differs: Callable[[], None] | None) -> list[Part]:
+    is_on_device = type(array) is _device.OnDevice
+    views = _split(array.tensor if is_on_device else _device.unwrap(array), most)
+    if differs is None:
+        return list(map(_DevicePart if is_on_device else Part, views))
+    return [(_ComparedDevicePart if is_on_device else _ComparedPart)(it, differs) for it in views]
 
 
-class Cursor(Iterable[list[Span]]):
-    """Iterating gives the spans of `batch` bytes at a time. That size also bounds the copies of strided arrays."""
-
-    def __init__(self, arrays: Iterable[Array | Filled], batch: int):
-        self.batch = batch
-        self._parts = _parts(arrays, batch)
-        self._part = next(self._parts, None)
-        self._at = 0
-
-    def take(self, size: int) -> list[Span]:
-        """The next bytes. They are fewer only at the end."""
-        spans = []
-        while size > 0 and (part := self._part) is not None:
-            stop = min(self._at + size, part.size)
-            spans.append(Span(part, self._at, stop))
-            size -= stop - self._at
-            self._at = stop
-
-            if stop == part.size:
-                self._part = next(self._parts, None)
-                self._at = 0
-        return spans
-
-    def __iter__(self) -> Iterator[list[Span]]:
-        while spans := self.take(self.batch):
-            yield spans
+def walk(arrays: _native.Spans | Sequence[Array], batch: int, compared: Compared | None = None) -> _native.Cursor:
+    """Iterating the result gives `batch` bytes at a time. That size also bounds the copies of strided arrays."""
+    return _native.Cursor(arrays, batch, _parts, compared or {})

@@ -2,11 +2,8 @@
 
 import functools
 import json
-import math
 from collections.abc import Callable, Container
-from typing import Any, NamedTuple
-
-import numpy as np
+from typing import Any
 
 from .. import _native
 from .._core import _metadata
@@ -23,21 +20,10 @@ PLAIN = "attachment"
 _MAX_BYTES = (32 << 10) - len(KEY)
 # For a description that follows its arrays. It has room for about 100,000 tensors of a model.
 _MAX_TRAILER = 8 << 20
-# The limit of NumPy 1.
-_MAX_DIMENSIONS = 32
 
 
 class Malformed(ValueError):
     """A peer has sent a description that is wrong."""
-
-
-class Form(NamedTuple):
-    """One array of a description. `layout.rs` reads the fields in this order."""
-
-    kind: type[Array]
-    shape: tuple[int, ...]
-    dtype: _dtypes.Dtype
-    offset: int
 
 
 def describe(arrays: dict[str, Array]) -> tuple[str, bytes]:
@@ -61,14 +47,13 @@ def find(metadata: _metadata.Entries) -> str | None:
     return None if description is None else description.decode("utf-8", "surrogateescape")
 
 
-def parse(text: str) -> tuple[dict[str, Form], int]:
-    """The form for each name, and the length of all arrays. Do not change the result."""
+def parse(text: str) -> _native.Forms:
     return _parse(text) if len(text) <= _MAX_BYTES else _parse.__wrapped__(text)
 
 
 # Programs send the same few shapes again and again, and JSON takes longer than a small call.
 @functools.lru_cache(maxsize=64)
-def _parse(text: str) -> tuple[dict[str, Form], int]:
+def _parse(text: str) -> _native.Forms:
     try:
         entries = json.loads(text)
     except (ValueError, RecursionError):
@@ -76,35 +61,30 @@ def _parse(text: str) -> tuple[dict[str, Form], int]:
     if not isinstance(entries, list):
         raise Malformed("the description of the arrays is no JSON list")
 
-    forms: dict[str, Form] = {}
-    offset = 0
-    for entry in entries:
-        match entry:
-            case [str(name), str(dtype), list(shape)] if name not in forms and _is_shape(shape):
-                forms[name] = _form(name, dtype, shape, offset)
-                offset += math.prod(shape) * forms[name].dtype.itemsize
-            case _:
-                raise Malformed(f"entry {len(forms)} of the arrays is not a new name with a dtype and a shape")
-    return forms, offset
+    try:
+        return _native.Forms(entries, _kind_of)
+    except ValueError as error:
+        raise Malformed(str(error)) from None
 
 
-def _is_shape(shape: list[Any]) -> bool:
-    return len(shape) <= _MAX_DIMENSIONS and all(type(size) is int and 0 <= size < 1 << 63 for size in shape)
+def _kind_of(name: str) -> tuple[type[Array], _dtypes.Dtype, int] | None:
+    """For `_native.Forms`."""
+    try:
+        dtype = _dtypes.by_name(name)
+    except KeyError:
+        return None
+    return _dlpack.class_for(name), dtype, dtype.itemsize
 
 
-def _form(name: str, dtype: str, shape: list[int], offset: int) -> Form:
-    if dtype not in _dtypes.STANDARD and dtype not in _dtypes.EXTENDED and dtype != _dtypes.ARROW_NAME:
-        raise Malformed(f"the array {name!r:.80} has the unknown dtype {dtype!r:.80}")
-    # NumPy also refuses an empty array whose other dimensions overflow.
-    if math.prod(filter(None, shape)) * _dtypes.by_name(dtype).itemsize >= 1 << 63:
-        raise Malformed(f"the array {name!r:.80} has an impossible shape")
-    return Form(_dlpack.class_for(dtype), tuple(shape), _dtypes.by_name(dtype), offset)
+@functools.lru_cache(maxsize=64)
+def _plain(length: int) -> _native.Forms:
+    return _native.Forms([[PLAIN, "uint8", [length]]] if length else [], _kind_of)
 
 
-def forms_in(text: str | None, length: int, tail: Callable[[int], bytes]) -> dict[str, Form]:
-    """The arrays of an attachment of `length` bytes. `tail` returns so many of its last bytes."""
+def forms_in(text: str | None, length: int, tail: Callable[[int], bytes]) -> _native.Forms:
+    """The arrays of an attachment of `length` bytes. `tail(count)` returns its last `count` bytes."""
     if text is None:
-        return {PLAIN: Form(np.ndarray, (length,), np.dtype(np.uint8), 0)} if length else {}
+        return _plain(length)
     if len(text) > _MAX_BYTES:
         raise Malformed(f"the description of the arrays is longer than {_MAX_BYTES} bytes")
 
@@ -112,10 +92,11 @@ def forms_in(text: str | None, length: int, tail: Callable[[int], bytes]) -> dic
         most = min(length, _MAX_TRAILER)
         if not text.isascii() or len(text) > len(str(most)) or not 0 < int(text) <= most:
             raise Malformed(f"the description of the arrays cannot have {text:.20} bytes")
-        forms, needed = parse(tail(int(text)).decode(errors="replace"))
-        needed += int(text)
+        forms = parse(tail(int(text)).decode(errors="replace"))
+        needed = forms.size + int(text)
     else:
-        forms, needed = _parse(text)
+        forms = _parse(text)
+        needed = forms.size
 
     if needed != length:
         raise Malformed(f"the arrays are described as {needed} bytes, and the attachment has {length}")
@@ -124,13 +105,17 @@ def forms_in(text: str | None, length: int, tail: Callable[[int], bytes]) -> dic
 
 def needs_bytes(text: str) -> bool:
     """Returns false if all arrays of a description are empty."""
-    return text.isdigit() or parse(text)[1] > 0
+    return text.isdigit() or parse(text).size > 0
+
+
+def forms_of(text: str | None, attachment: Any) -> _native.Forms:
+    """Like `forms_in`, for an attachment in one buffer."""
+    return forms_in(text, len(attachment), lambda length: bytes(memoryview(attachment)[-length:]))
 
 
 def views(text: str | None, attachment: Any) -> dict[str, Array]:
     """The arrays in a buffer, without copies."""
-    forms = forms_in(text, len(attachment), lambda length: bytes(memoryview(attachment)[-length:]))
-    return {name: kind(shape, dtype, attachment, offset) for name, (kind, shape, dtype, offset) in forms.items()}
+    return forms_of(text, attachment).views(attachment)
 
 
 def copies(text: str | None, attachment: _native.Unread) -> dict[str, Array]:

@@ -43,19 +43,17 @@ def to_array(value: Any, is_target: bool = False) -> Array:
     return cast(Array, Unfilled(on_host, streams)) if streams else on_host
 
 
-def to_arrays(values: Mapping[str, ArrayLike], are_targets: bool = False) -> dict[str, Array]:
-    if type(values) is not dict and not isinstance(values, Mapping):
+def to_spans(values: Mapping[str, ArrayLike], are_targets: bool = False) -> _native.Spans:
+    """Applies `to_array` to each value. Raises unless all can travel, or for `are_targets`, be filled."""
+    if type(values) is dict:
+        return _native.Spans(values, are_targets)
+    if not isinstance(values, Mapping):
         raise TypeError(f'arrays have names, as in {{"x": x}}, but this is a {type(values).__name__}')
-    arrays = {}
-    for name, value in values.items():
-        if not isinstance(name, str):
-            raise TypeError(f"the name of an array must be a str, not {name!r}")
-        try:
-            arrays[name] = to_array(value, are_targets)
-            _dtypes.name_of(arrays[name].dtype)
-        except TypeError as error:
-            raise TypeError(f"array {name!r}: {error}") from None
-    return arrays
+    return _native.Spans(dict(values.items()), are_targets)
+
+
+def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:
+    return to_spans(values).arrays
 
 
 def wire_dtype(array: Array) -> _dtypes.Dtype:

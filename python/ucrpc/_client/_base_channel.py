@@ -5,12 +5,11 @@ import math
 import os
 import time
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar, Unpack, cast
 
 from .. import _native
 from .._arrays import _device
-from .._arrays._dtypes import Array
 from .._core import _errno, _logging
 from .._core._errors import DeadlineExceeded
 from .._core._sans_io import Steps
@@ -112,9 +111,7 @@ class Caller:
         if cancel:
             self._scope.cancel()
 
-    def _owning(
-        self, into: Mapping[str, Array], call: Steps[T], options: Prepared, is_upload: bool = False
-    ) -> Steps[T]:
+    def _owning(self, into: _native.Spans, call: Steps[T], options: Prepared, is_upload: bool = False) -> Steps[T]:
         """Runs `call` while it owns the memory of `into`."""
         claim = claim_for(into, options)
         try:
@@ -134,8 +131,8 @@ class Caller:
         options: Prepared,
         served: _native.Request | None,
         streams: bool = False,
-        sources: Iterable[Array] = (),
-        into: Mapping[str, Array] | None = None,
+        sources: Iterable[object] = (),
+        into: _native.Spans | None = None,
     ) -> Steps[None]:
         """Waits for the devices of a call within its deadline, and brings its attachment to the host.
 
@@ -153,7 +150,8 @@ class Caller:
 
         yield from _staging.wait_for_writers(sources, check)
         options.send = yield from _staging.to_host(options.send, check)
-        yield from _staging.wait_for_readers((into or options.into or {}).values(), check)
+        if into := into or options.into:
+            yield from _staging.wait_for_readers(into.on_devices, check)
         self._shorten(options, time.monotonic() - start, streams)
 
     def _timeout(self, options: Prepared) -> float | None:
@@ -242,10 +240,10 @@ def not_a_message(message: object) -> TypeError:
     return TypeError(f"the message must be bytes, not {type(message).__name__}: arrays go into send=")
 
 
-def claim_for(into: Mapping[str, Array], options: Prepared) -> _native.Claim:
+def claim_for(into: _native.Spans, options: Prepared) -> _native.Claim:
     """The caller must release it."""
     served = current_request()
-    claim = _native.Claim(list(into.values()), None if served is None else served.claim)
+    claim = _native.Claim(into, None if served is None else served.claim)
     options.claim = claim.id
     return claim
 

@@ -18,8 +18,10 @@ from .._core import _errno
 from .._core._errors import Unimplemented, bad_request, bad_response
 from .._core._file import File
 from .._core._sans_io import Steps
-from .._payload._chunked import SUFFIX, Incoming, Outgoing
+from .._payload import _chunked
+from .._payload._chunked import SUFFIX, Outgoing
 from .._payload._current_call import parent
+from .._payload._incoming import Incoming
 from .._payload._options import (
     CALL_OPTIONS,
     PAYLOAD_OPTIONS,
@@ -43,12 +45,11 @@ _MAX_WHOLE_ARRAYS = 10_000
 _ASK_AGAIN = 10.0
 
 
-def _needs_chunks(arrays: dict[str, Array]) -> bool:
+def _needs_chunks(spans: _native.Spans) -> bool:
     """Arrays of `freeze` or a `Region` travel without a copy if they fit into one frame."""
-    size = _ndarrays.total_bytes(arrays)
-    if size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(arrays) > _MAX_WHOLE_ARRAYS:
+    if spans.size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(spans) > _MAX_WHOLE_ARRAYS:
         return True
-    return size > _MAX_WHOLE_BYTES and not all(map(_ndarrays.is_native, arrays.values()))
+    return spans.size > _MAX_WHOLE_BYTES and not all(map(_ndarrays.is_native, spans.arrays.values()))
 
 
 def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
@@ -175,10 +176,11 @@ class Binding:
         if is_deferred and packed is None and not self._lends:
             arrays = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(arrays).items()}
         into = None if self._into is None else to_targets(self._into)
-        uploads = packed is None and bool(arrays) and _needs_chunks(arrays)
+        spans = _ndarrays.to_spans(arrays) if packed is None and arrays else None
+        uploads = spans if spans and _needs_chunks(spans) else None
         downloads = self._may_get_huge
         if into:
-            downloads = _needs_chunks(into) or (downloads and not all(map(_ndarrays.is_native, into.values())))
+            downloads = _needs_chunks(into) or (downloads and not all(map(_ndarrays.is_native, into.arrays.values())))
         if (uploads or downloads) and time.monotonic() >= self._chunks_from:
             opening = Prepared({**options, "send": None if uploads else arrays}, CALL_OPTIONS)
             if opening.timeout is None:
@@ -212,7 +214,7 @@ class Binding:
         return self.result_of(reply)
 
     def _prepare(
-        self, options: CallOptions, send: dict[str, Array] | None, into: dict[str, Array] | None
+        self, options: CallOptions, send: dict[str, Array] | None, into: _native.Spans | None
     ) -> Prepared | None:
         if not (options or send or into):
             return None
@@ -229,7 +231,7 @@ class Binding:
         try:
             if prepared is not None and prepared.into:
                 if parts is not None and parts[2] and prepared.has_landed(_layout.find(parts[0]), parts[2]):
-                    arrays = prepared.into
+                    arrays = prepared.into.arrays
                 else:
                     arrays = Reply(message, unpack_response(parts, prepared, message)).arrays
             elif parts is not None:
@@ -248,11 +250,11 @@ class Binding:
         opening: Prepared,
         message: bytes,
         arrays: dict[str, Array],
-        into: dict[str, Array] | None,
-        uploads: bool,
+        into: _native.Spans | None,
+        uploads: _native.Spans | None,
     ) -> Steps[Any]:
-        request = Outgoing(message, arrays, self._caller._settings.max_message, "channel") if uploads else None
-        if _device.in_use and _device.among([*arrays.values(), *(into or {}).values()]):
+        request = Outgoing(message, uploads, self._caller._settings.max_message, "channel") if uploads else None
+        if _device.in_use and (_device.among(arrays.values()) or (into and into.on_devices)):
             yield from self._caller._stage(opening, served, sources=arrays.values() if uploads else (), into=into)
 
         sender, chunks = _native.pipe()
@@ -272,7 +274,7 @@ class Binding:
         return (yield from self._whole(channel, served, prepared, message))
 
     def _exchange(
-        self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None
+        self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: _native.Spans | None
     ) -> Steps[Any]:
         batches = replies.batches()
         try:
@@ -280,11 +282,13 @@ class Binding:
             if request is not None and (yield from request.send(sender, batches, replies)):
                 sender.finish()
 
-            response = yield from Incoming.begin(replies, batches, self._caller._settings.max_message, "channel")
+            limit = self._caller._settings.max_message
+            message, forms, reader = yield from _chunked.begin(replies, batches, limit, "channel")
+            response = Incoming(message, forms, reader)
             if into:
                 response.place(into, "response")
             yield from response.read()
-            yield from response.end()
+            yield from reader.end()
             return self._signature.result(response.message, response.arrays)
         except Malformed as error:
             raise bad_response(str(error)) from None

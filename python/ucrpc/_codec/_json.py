@@ -1,9 +1,8 @@
 """Values as JSON, with their arrays beside it. `docs/internals/wire-format.md` defines the format."""
 
-import collections
 import json
 import math
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -102,38 +101,12 @@ def resolve(parsed: Any, arrays: dict[str, Array], max_repeated: float) -> Any:
         raise Malformed(f"the message is not valid JSON: {error}") from None
 
 
-def names_in(parsed: Any) -> set[str]:
-    """The names of the arrays that a value refers to."""
-    names: set[str] = set()
-    pending = [parsed]
-    while pending:
-        value = pending.pop()
-        if isinstance(value, list):
-            pending += value
-        elif isinstance(value, dict):
-            pending += value.values()
-            names.update(value[key] for key in (_ARRAY, _BYTES) if isinstance(value.get(key), str))
-    return names
-
-
-def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
+def names_at(message: bytes, paths: Iterable[str]) -> dict[str, str]:
     """The names of the arrays at paths such as "layers.0.keys". A path with no array or with several is left out."""
     try:
-        pending = [("", parse(message))]
+        return _native.names_at(parse(message), list(paths))
     except Malformed:
         return {}
-
-    # Only these are followed, because all paths of a message could take far more memory than the message itself.
-    prefixes = {path[: at + 1] for path in paths for at, character in enumerate(path) if character == "."}
-    found = collections.defaultdict(set)
-    while pending:
-        prefix, value = pending.pop()
-        for key, member in _members(value):
-            if key in (_ARRAY, _BYTES) and isinstance(member, str):
-                found[prefix[:-1]].add(member)
-            elif (path := f"{prefix}{key}") in paths or f"{path}." in prefixes:
-                pending.append((f"{path}.", member))
-    return {path: names.pop() for path, names in found.items() if path in paths and len(names) == 1}
 
 
 def paths_in(message: bytes, max_length: int) -> Iterator[str]:

@@ -370,6 +370,9 @@ def convert(plain: Any, hint: Any, unset: Unset = NOTHING) -> Any:
 
 def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
     """msgspec refuses a result that is no instance of the annotation."""
+    if type(plain) is np.ndarray and not plain.dtype.names and issubclass(plain.dtype.type, _elements_of(hint)):
+        return plain
+
     kind = typing.get_origin(hint) or hint
     if is_model(kind):
         return restore_model(kind, plain, unset)
@@ -393,6 +396,12 @@ def _restore(hint: Any, plain: Any, unset: Unset = NOTHING) -> Any:
     if (scalar := scalar_type(hint)) and not issubclass(plain.dtype.type, scalar):
         raise TypeError(f"Expected an array of `{scalar.__name__}`, got one of `{plain.dtype}`")
     return plain
+
+
+@functools.lru_cache(maxsize=1024)
+def _elements_of(hint: Any) -> type | tuple[()]:
+    """The elements with which an array of NumPy fits an annotation as it is. A model has thousands of such arrays."""
+    return (scalar_type(hint) or np.generic) if (typing.get_origin(hint) or hint) is np.ndarray else ()
 
 
 def restore_model(model: Any, plain: Any, unset: Unset) -> Any:

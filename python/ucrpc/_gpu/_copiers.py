@@ -3,12 +3,11 @@
 import _queue
 import contextlib
 import os
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
 from .. import _native
 from .._arrays import _device
-from .._arrays._cursor import Span, as_bytes
 from .._arrays._device import torch
 from .._core import _exit
 from .._core._sans_io import Steps
@@ -50,34 +49,28 @@ class Copier:
             self._buffer = self.pin(_native.BATCH, device)
         return self._buffer[:size]
 
-    def read(self, spans: list[Span], pinned: Any) -> None:
-        with contextlib.closing(self._each(spans, pinned)) as each:
-            for (part, start, stop), place in each:
-                if part.device is None:
-                    place.numpy()[:] = as_bytes(part.source(start, stop))
-                else:
-                    place.copy_(part.source(start, stop), non_blocking=True)
+    def read(self, batch: _native.Batch, pinned: Any) -> None:
+        """Copies a batch to the start of `pinned`."""
+        batch.read(pinned[: len(batch)].numpy())
+        with self._on_streams(batch):
+            for part, start, stop, at in batch.on_devices:
+                pinned[at : at + stop - start].copy_(part.source(start, stop), non_blocking=True)
 
-    def write(self, spans: list[Span], pinned: Any) -> None:
-        with contextlib.closing(self._each(spans, pinned)) as each:
-            for (part, start, stop), place in each:
-                if part.device is None:
-                    as_bytes(part.target(start, stop))[:] = place.numpy()
-                else:
-                    part.target(start, stop).copy_(place, non_blocking=True)
+    def write(self, batch: _native.Batch, pinned: Any) -> None:
+        """Fills a batch from the start of `pinned`."""
+        batch.write(pinned[: len(batch)].numpy())
+        with self._on_streams(batch):
+            for part, start, stop, at in batch.on_devices:
+                part.target(start, stop).copy_(pinned[at : at + stop - start], non_blocking=True)
                 part.written(stop)
 
-    def _each(self, spans: list[Span], pinned: Any) -> Generator[tuple[Span, Any], None, None]:
-        """Gives each span with its place, on its device's stream. Waits for those streams, also after an error."""
+    @contextlib.contextmanager
+    def _on_streams(self, batch: _native.Batch) -> Iterator[None]:
+        """Makes this thread's streams current on the batch's devices, and waits for them, also after an error."""
         with contextlib.ExitStack() as waits:
-            for device in {span.part.device for span in spans} - {None}:
+            for device in {part.device for part, *_ in batch.on_devices}:
                 waits.callback(self.use(device).synchronize)
-
-            at = 0
-            for span in spans:
-                end = at + span.stop - span.start
-                yield span, pinned[at:end]
-                at = end
+            yield
 
 
 class Job(Generic[T]):

@@ -13,7 +13,7 @@ import numpy as np
 
 from .. import _native
 from .._arrays import _device
-from .._arrays._cursor import Cursor, Span, length
+from .._arrays._cursor import walk
 from .._arrays._dtypes import Array
 from .._core._sans_io import Steps, Timed
 from . import _copiers, _pinned
@@ -66,13 +66,13 @@ def device_of(arrays: Iterable[object]) -> Any:
 def copy(targets: Sequence[Any], sources: Sequence[Any], check: Check = lambda: None) -> Steps[None]:
     """Copies arrays to others of the same forms. Some must be on a device, for which the caller has waited."""
     device = device_of([*targets, *sources])
-    for to, of in zip(Cursor(targets, _native.BATCH), Cursor(sources, _native.BATCH), strict=True):
+    for to, of in zip(walk(targets, _native.BATCH), walk(sources, _native.BATCH), strict=True):
         check()
         yield from _copiers.run(partial(_copy, to, of, device))
 
 
-def _copy(targets: list[Span], sources: list[Span], device: Any, copier: Copier) -> None:
-    buffer = copier.buffer(length(sources), device)
+def _copy(targets: _native.Batch, sources: _native.Batch, device: Any, copier: Copier) -> None:
+    buffer = copier.buffer(len(sources), device)
     copier.read(sources, buffer)
     copier.write(targets, buffer)
 
@@ -93,7 +93,7 @@ def _slots_of(block: _pinned.Block, device: Any) -> Steps[_native.Slots]:
 
 
 def send(
-    cursor: Cursor,
+    cursor: _native.Cursor,
     device: Any,
     sender: _native.Sender,
     batches: _native.Batches | None,
@@ -101,26 +101,26 @@ def send(
 ) -> Steps[bool]:
     """Returns false if the peer has stopped reading, or has already replied."""
     with _pinned.lease(batches) as block:
-        for spans in cursor:
-            batch: _native.Unread | None
+        for batch in cursor:
+            pieces: _native.Unread | None
             if block is None:
-                batch = yield from _copiers.run(partial(_read_and_copy, spans, device, batches is not None))
+                pieces = yield from _copiers.run(partial(_read_and_copy, batch, device, batches is not None))
             else:
-                batch = yield from _read_to_slot(spans, device, block, replies)
+                pieces = yield from _read_to_slot(batch, device, block, replies)
 
-            if batch is None or not (yield sender.forward(batch, replies)):
+            if pieces is None or not (yield sender.forward(pieces, replies)):
                 return False
     return True
 
 
-def _read_and_copy(spans: list[Span], device: Any, as_batch: bool, copier: Copier) -> _native.Unread:
-    buffer = copier.buffer(length(spans), device)
-    copier.read(spans, buffer)
+def _read_and_copy(batch: _native.Batch, device: Any, as_batch: bool, copier: Copier) -> _native.Unread:
+    buffer = copier.buffer(len(batch), device)
+    copier.read(batch, buffer)
     return _native.copy_pieces(buffer.numpy(), as_batch)
 
 
 def _read_to_slot(
-    spans: list[Span], device: Any, block: _pinned.Block, replies: _native.Receiver | None
+    batch: _native.Batch, device: Any, block: _pinned.Block, replies: _native.Receiver | None
 ) -> Steps[_native.Unread | None]:
     slots = yield from _slots_of(block, device)
     slot: _native.Slot | None = yield slots.take(replies)
@@ -128,14 +128,14 @@ def _read_to_slot(
         return None
 
     try:
-        yield from _copiers.run(lambda copier: copier.read(spans, block.memory[slot.offset :]))
-        return slot.freeze(length(spans))
+        yield from _copiers.run(lambda copier: copier.read(batch, block.memory[slot.offset :]))
+        return slot.freeze(len(batch))
     finally:
         slot.release()
 
 
 def receive(
-    cursor: Cursor,
+    cursor: _native.Cursor,
     size: int,
     device: Any,
     unread: _native.Unread,
@@ -152,22 +152,24 @@ def receive(
             batches.release(True)
 
         while size > 0:
-            batch: _native.Unread | None = yield rest.gather(unread, min(size, cursor.batch))
-            if batch is None:
+            pieces: _native.Unread | None = yield rest.gather(unread, min(size, cursor.batch))
+            if pieces is None:
                 return False
 
-            size -= len(batch)
+            size -= len(pieces)
             try:
-                yield from _copiers.run(partial(_write, cursor.take(len(batch)), batch, device, block))
+                yield from _copiers.run(partial(_write, cursor.take(len(pieces)), pieces, device, block))
             finally:
-                batch.clear()
+                pieces.clear()
     return True
 
 
-def _write(spans: list[Span], batch: _native.Unread, device: Any, block: _pinned.Block | None, copier: Copier) -> None:
-    if block is not None and block.slots is not None and (offset := block.slots.offset_of(batch)) is not None:
+def _write(
+    batch: _native.Batch, pieces: _native.Unread, device: Any, block: _pinned.Block | None, copier: Copier
+) -> None:
+    if block is not None and block.slots is not None and (offset := block.slots.offset_of(pieces)) is not None:
         pinned = block.memory[offset:]
     else:
-        pinned = copier.buffer(len(batch), device)
-        batch.read_into(pinned.numpy())
-    copier.write(spans, pinned)
+        pinned = copier.buffer(len(pieces), device)
+        pieces.read_into(pinned.numpy())
+    copier.write(batch, pinned)

@@ -189,7 +189,7 @@ class Prepared:
         self.metadata, self.send = with_description(options.get("metadata"), arrays, attachment is not None)
 
         self._expected = ("", b"")
-        self.into: dict[str, Array] | None = None
+        self.into: _native.Spans | None = None
         self.targets: list[Array] = []
         self.claim: int | None = None
         self.has_buffer = False
@@ -204,17 +204,17 @@ class Prepared:
             self.has_buffer = True
             self.receive_into(to_buffer(into))
 
-    def receive_into(self, into: dict[str, Array]) -> None:
+    def receive_into(self, into: _native.Spans) -> None:
         self.into = into
-        if _ndarrays.total_bytes(into) >= _DIRECT_FROM and all(map(_ndarrays.is_packed, into.values())):
-            self.targets = list(into.values())
-            self._expected = _layout.describe(into)
+        if into.size >= _DIRECT_FROM and into.are_packed:
+            self.targets = list(into.arrays.values())
+            self._expected = _layout.describe(into.arrays)
             if trailer := self._expected[1]:
                 self.targets.append(np.empty(len(trailer), np.uint8))
 
     def has_devices(self) -> bool:
         """If so, the call needs `Caller._stage` and `receive_response`."""
-        return bool(_device.among([*self.send, *(self.into or {}).values()]))
+        return bool(_device.among(self.send) or (self.into and self.into.on_devices))
 
     def has_landed(self, description: str | None, length: int) -> bool:
         """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""

@@ -1,20 +1,18 @@
 """What arrives with a message: metadata, and arrays or an attachment."""
 
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import numpy as np
 
 from .. import _native
 from .._arrays import _device, _layout
-from .._arrays._cursor import have_same_bytes
 from .._arrays._dtypes import Array
-from .._core import _metadata
+from .._core import _metadata, _sans_io
 from .._core._errors import bad_response
 from .._core._file import FILE_KEY
 from .._core._sans_io import Steps
-from .._gpu import _staging
-from . import _aliasing, _targets
+from ._incoming import Incoming
 from ._options import Prepared
 from ._weak_buffer import WeakBufferRef
 
@@ -44,17 +42,15 @@ class _NoArrays(dict[str, Array]):
 class Contents:
     """The metadata and the arrays of one message. `sources` are views of the attachment, or `placed` by the caller."""
 
-    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "tied_uploads", "uploads", "written")
+    __slots__ = ("arrays", "elsewhere", "metadata", "placed", "sources", "upload", "written")
 
     def __init__(self, metadata: dict[str, Any], sources: dict[str, Array], placed: Container[str] = ()):
         self.metadata = metadata
         self.sources = sources
         self.placed = placed
         self.arrays: dict[str, Array] | None = None
-        self.uploads: tuple[list[Array], list[Array]] | None = None
-        """Targets on a device that are not filled yet, and their sources."""
-        self.tied_uploads: Sequence[tuple[Array, Array, str]] = ()
-        """Uploads whose targets share memory, each with the text of its error."""
+        self.upload: Steps[None] | None = None
+        """The steps that fill the targets, if some are on a device."""
         self.elsewhere: dict[str, WeakBufferRef] | None = None
         """Arrays of the caller that must not be kept. `sources` and `arrays` have placeholders for them."""
         self.written = 0
@@ -220,53 +216,32 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
 
     attachment: Any = b"" if buffer is None else buffer
     if prepared and into and prepared.has_buffer:
-        return Contents.with_targets(metadata, {}, {_layout.PLAIN: _fill(into[_layout.PLAIN], attachment, landed)})
+        filled = _fill(into.arrays[_layout.PLAIN], attachment, landed)
+        return Contents.with_targets(metadata, {}, {_layout.PLAIN: filled})
     if into and description is None:
         description = _assume_description(into, landed or len(attachment))
     if prepared and into and landed:
         if prepared.has_landed(description, landed):
-            return Contents.with_targets(metadata, {}, into)
+            return Contents.with_targets(metadata, {}, into.arrays)
         # The bytes have arrived before their description, and are in the wrong places.
         attachment = np.concatenate([array.reshape(-1).view(np.uint8) for array in prepared.targets])[:landed]
     try:
-        sources = _layout.views(description, attachment)
+        forms = _layout.forms_of(description, attachment)
     except _layout.Malformed as error:
         raise bad_response(str(error)) from None
+    sources = forms.views(attachment)
     if not into:
         return Contents(metadata, sources)
 
-    names = _targets.match(into, sources, message, "response")
-    on_device = [path for path, it in into.items() if isinstance(it, _device.OnDevice)] if _device.in_use else []
-    given = into | {path: _device.unwrap(into[path]) for path in on_device} if on_device else into
-    for path, target in into.items():
-        if given[path] is target:
-            np.copyto(target, sources[names[path]])
-
-    tied_uploads = _check_aliasing(into, sources, names)
-
-    placed = {name: given[path] for path, name in names.items()} | given
-    contents = Contents.with_targets(metadata, sources, placed)
-    if on_device:
-        contents.uploads = [into[path] for path in on_device], [sources[names[path]] for path in on_device]
-        contents.tied_uploads = tied_uploads
+    response = Incoming(message, forms, sources)
+    response.place(into, "response")
+    given = {path: _device.unwrap(it) for path, it in into.arrays.items()} if into.on_devices else into.arrays
+    contents = Contents.with_targets(metadata, sources, response.placed | given)
+    if into.on_devices:
+        contents.upload = response.read()
+    else:
+        _sans_io.run(response.read())
     return contents
-
-
-def _check_aliasing(
-    into: dict[str, Array], sources: dict[str, Array], names: dict[str, str]
-) -> list[tuple[Array, Array, str]]:
-    """Raises if a target has overwritten another's values. Returns what can be checked only after the upload."""
-    later: list[tuple[Array, Array, str]] = []
-    for group in _aliasing.groups(into):
-        is_tied = _aliasing.are_identical([into[path] for path in group])
-        for path in group:
-            source, text = sources[names[path]], _aliasing.conflict(path, group, "response")
-            held = sources[names[group[0]]] if is_tied else into[path]
-            if isinstance(held, _device.OnDevice):
-                later.append((held, source, text))
-            elif held is not source and not have_same_bytes(held, source):
-                raise ValueError(text)
-    return later
 
 
 def _fill(target: Array, attachment: Any, landed: int) -> Array:
@@ -284,23 +259,19 @@ def receive_response(response: Response, prepared: Prepared) -> Steps[Reply[byte
     """Like `unpack_response`, and also fills the targets on a device."""
     message, parts, route = response
     contents = unpack_response(parts, prepared, message)
-    if contents is not None and contents.uploads is not None:
-        yield from _staging.copy(*contents.uploads)
-        for target, source, text in contents.tied_uploads:
-            if not (yield from _aliasing.holds(target, source)):
-                raise ValueError(text)
-        contents.uploads, contents.tied_uploads = None, ()
+    if contents is not None and (upload := contents.upload) is not None:
+        contents.upload = None
+        yield from upload
     return Reply(message, contents, route)
 
 
-def _assume_description(into: dict[str, Array], length: int) -> str | None:
+def _assume_description(into: _native.Spans, length: int) -> str | None:
     """Plain bytes fill one array of their length. Several could be in any order, and would be exchanged unnoticed."""
-    sizes = [array.nbytes for array in into.values()]
-    if sizes != [length]:
+    if (len(into), into.size) != (1, length):
         if length == 0:
             return None
         raise ValueError(
             f"the response has {length} bytes without the metadata {_layout.KEY}, so into must be one array of that "
-            f"length, but it has {len(sizes)} with {sum(sizes)} bytes"
+            f"length, but it has {len(into)} with {into.size} bytes"
         )
-    return _layout.describe(into)[0]
+    return _layout.describe(into.arrays)[0]

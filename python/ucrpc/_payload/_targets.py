@@ -6,9 +6,9 @@ from typing import Any
 
 import numpy as np
 
+from .. import _native
 from .._arrays import _dtypes, _ndarrays
-from .._arrays._dtypes import Array
-from .._arrays._layout import PLAIN, Form
+from .._arrays._layout import PLAIN
 from .._arrays._ndarrays import ArrayLike
 from .._codec import _json
 
@@ -20,23 +20,17 @@ _MAX_LIST_LENGTH = 1000
 
 def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
     for key, member in container.items() if isinstance(container, Mapping) else enumerate(container):
-        if isinstance(member, Mapping | list | tuple):
+        if type(member) is not np.ndarray and isinstance(member, Mapping | list | tuple):
             yield from by_path(member, f"{prefix}{key}.")
         else:
             yield f"{prefix}{key}", member
 
 
-def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
-    targets = _ndarrays.to_arrays(into, are_targets=True)
-    for name, array in targets.items():
-        if not array.flags.writeable:
-            raise ValueError(f"into[{name!r}] is read-only")
-        if 0 in array.strides and _repeats_elements(array):
-            raise ValueError(f"into[{name!r}] is broadcast or expanded, so its elements share their memory")
-    return targets
+def to_targets(into: Mapping[str, ArrayLike]) -> _native.Spans:
+    return _ndarrays.to_spans(into, are_targets=True)
 
 
-def to_buffer(into: Any) -> dict[str, Array]:
+def to_buffer(into: Any) -> _native.Spans:
     """The target for `into=buffer`, which is one array of all its bytes."""
     try:
         target = _ndarrays.to_array(into, is_target=True)
@@ -48,30 +42,24 @@ def to_buffer(into: Any) -> dict[str, Array]:
         raise ValueError("into is read-only")
     if not target.flags.c_contiguous:
         raise ValueError("into must be contiguous to receive an attachment")
-    return {PLAIN: target.reshape(-1).view(np.uint8)}
+    return _native.Spans({PLAIN: target.reshape(-1).view(np.uint8)})
 
 
-def _repeats_elements(array: Array) -> bool:
-    return array.size > 0 and any(
-        stride == 0 and size > 1 for stride, size in zip(array.strides, array.shape, strict=True)
-    )
-
-
-def match(into: dict[str, Array], sources: Mapping[str, Array | Form], message: bytes, what: str) -> dict[str, str]:
+def match(into: _native.Spans, forms: _native.Forms, message: bytes, what: str) -> list[str]:
     """The name of the source for each target. Raises `ValueError` unless all of them fit."""
     # An array that is nested, or is under several keys, has another name on the wire.
-    missing = into.keys() - sources.keys()
-    renamed = _json.names_at(message, missing) if missing else {}
-    names = {path: renamed.get(path, path) for path in into}
+    paths, positions = list(into.arrays), forms.positions
+    missing = [path for path in paths if path not in positions]
+    names = list(map(_json.names_at(message, missing).get, paths, paths)) if missing else paths
+    if (at := forms.misfit(into, names)) is None:
+        return names
 
-    for path, target in into.items():
-        source = sources.get(names[path])
-        if source is None:
-            others = _others(path, into, sources, message)
-            raise ValueError(f"into names the array {path!r}, but the {what} has {others}")
-        if target.shape != source.shape or _dtypes.name_of(target.dtype) != _dtypes.name_of(source.dtype):
-            raise ValueError(f"into[{path!r}] is {_form(target)}, but the {what} has {_form(source)}")
-    return names
+    path = paths[at]
+    if (sent := forms.outline(names[at])) is None:
+        others = _others(path, into.arrays, positions, message)
+        raise ValueError(f"into names the array {path!r}, but the {what} has {others}")
+    own = _form(_dtypes.name_of(into.arrays[path].dtype), into.arrays[path].shape)
+    raise ValueError(f"into[{path!r}] is {own}, but the {what} has {_form(*sent)}")
 
 
 def _others(missing: str, into: Mapping[str, object], sources: Mapping[str, object], message: bytes) -> str:
@@ -90,5 +78,5 @@ def _others(missing: str, into: Mapping[str, object], sources: Mapping[str, obje
     return f"none at that path: it has, for example, {example!r}" if example else "none at that path"
 
 
-def _form(array: Array | Form) -> str:
-    return f"{_dtypes.name_of(array.dtype)} with shape {array.shape}"
+def _form(dtype: str, shape: tuple[int, ...]) -> str:
+    return f"{dtype} with shape {shape}"

@@ -16,7 +16,9 @@ from .._core import _metadata
 from .._core._errors import Cancelled, ResourceExhausted, bad_request
 from .._core._sans_io import Steps
 from .._gpu import _staging
-from .._payload._chunked import Incoming, Outgoing
+from .._payload import _chunked
+from .._payload._chunked import Outgoing
+from .._payload._incoming import Incoming
 from ._call import TRAILER_KEY, ServerCall
 from ._destination import Destination
 from ._runners import Runner
@@ -63,15 +65,17 @@ class ChunkedTransfers:
         # Unread batches hold pinned memory, and a traceback may keep this frame.
         call.until_end().callback(stream.close)
         try:
-            request = await runner.transfer(Incoming.begin(stream, call.request.batches(), self._max_message, "server"))
-            call.until_end().callback(request.discard_unread)
+            head = _chunked.begin(stream, call.request.batches(), self._max_message, "server")
+            message, forms, reader = await runner.transfer(head)
+            call.until_end().callback(reader.discard_unread)
+            request = Incoming(message, forms, reader)
             # The number of workers bounds the memory of plain handlers.
             if is_async:
                 call.until_end().enter_context(self._taking(request.size))
             if destination is not None:
                 await destination.place(request, call, runner, runner.transfer)
             await runner.transfer(request.read())
-            await runner.transfer(request.end())
+            await runner.transfer(reader.end())
         except Malformed as error:
             raise bad_request(str(error)) from None
 
@@ -111,8 +115,8 @@ class ChunkedTransfers:
             await runner.transfer(_send_trailer(call.sender, metadata))
 
     async def _send(self, message: bytes, call: ServerCall, runner: Runner) -> None:
-        response = Outgoing(message, call.take_arrays(), self._max_message, "server")
-        await _wait_for_writers(response.arrays, call, runner)
+        response = Outgoing(message, _ndarrays.to_spans(call.take_arrays()), self._max_message, "server")
+        await _wait_for_writers(response.spans.on_devices, call, runner)
         sender = call.open()
         # Interceptors may still call `cx.send`.
         call.is_chunked = True

@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, TypeAlias
 
 from .. import _native
-from .._arrays._dtypes import Array
 from .._arrays._layout import Malformed
 from .._codec import _json
 from .._codec._arguments import Signature
@@ -15,7 +14,7 @@ from .._core import _sans_io
 from .._core._errors import InvalidArgument, bad_request
 from .._core._sans_io import Steps
 from .._gpu import _staging
-from .._payload._chunked import Incoming
+from .._payload._incoming import Incoming
 from .._payload._ownership import Owner
 from .._payload._targets import by_path, to_targets
 from ._call import ServerCall, check_alive
@@ -61,7 +60,7 @@ class Destination:
         try:
             request = Incoming.of_request(call.request)
             await self.place(request, call, runner, _at_once)
-            await (runner.transfer if request.has_devices() else _at_once)(request.read())
+            await (runner.transfer if request.device else _at_once)(request.read())
         except Malformed as error:
             raise bad_request(str(error)) from None
         call.set_arrays(request.arrays)
@@ -102,21 +101,21 @@ class Destination:
         if not targets and permit is not None:
             await permit.acquire(is_load=False)
         if targets:
-            call.claim = await self._claim(list(targets.values()), call, runner)
+            call.claim = await self._claim(targets, call, runner)
             call.request.note_claim(call.claim.id)
             await runner.acquire(call.claim, call.request, self._owner)
-            if request.has_devices():
-                await runner.transfer(_staging.wait_for_readers(targets.values(), call.check_awaited))
+            if request.device:
+                await runner.transfer(_staging.wait_for_readers(targets.on_devices, call.check_awaited))
                 check_alive(call.request)
 
         if permit is not None:
-            permit.poisoned.check_load(self._path, targets.values())
-        call.written = list(targets.values())
+            permit.poisoned.check_load(self._path, targets.arrays.values())
+        call.written = list(targets.arrays.values())
         call.has_written = bool(targets)
         # A task or a traceback may keep the context, and must not keep the program's memory.
         call.until_end().callback(call.written.clear)
 
-    async def _claim(self, targets: list[Array], call: ServerCall, runner: Runner) -> _native.Claim:
+    async def _claim(self, targets: _native.Spans, call: ServerCall, runner: Runner) -> _native.Claim:
         """Takes the call's permit, and then a claim.
 
         A load holds neither while it waits for the other. The memory's owner may be calling this server, and a running
@@ -149,7 +148,7 @@ class Destination:
         """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
         parsed = _json.parse(request.message)
         self._signature.check_names(parsed)
-        references = {name: _json.names_in(value) for name, value in parsed.items()}
+        references = {name: _native.names_in(value) for name, value in parsed.items()}
         early = [name for name in parsed if name in self._defaults or not references[name]]
         yield from request.read_until({array for name in early for array in references[name]})
 
@@ -160,7 +159,7 @@ class Destination:
 
     def _check_exactly(self, request: Incoming, references: dict[str, set[str]]) -> None:
         """Each of these arguments must fit its annotation with the targets in place of its arrays."""
-        placed = request.placed()
+        placed = request.placed
         parsed = _json.parse(request.message)
         for name, arrays in references.items():
             if others := arrays - placed.keys():
@@ -177,7 +176,7 @@ async def _at_once(steps: Steps[Any]) -> Any:
 def _example(argument: Any, names: set[str]) -> str:
     """Names a key with one of these arrays. Their own names on the wire would tell the reader nothing."""
     for key, member in argument.items() if isinstance(argument, dict) else ():
-        if _json.names_in(member) & names:
+        if _native.names_in(member) & names:
             return f", such as {key!r:.200}"
     return ""
 
