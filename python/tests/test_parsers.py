@@ -80,9 +80,51 @@ def test_a_description_in_a_stream_has_the_limit_of_one_in_metadata() -> None:
     assert not is_accepted(longest.replace(b"\n", b"\n ", 1))
 
 
+@pytest.mark.parametrize(
+    ("text", "fault"),
+    [
+        ('[["a","int8",[0]],["a","int8",[0]]]', "entry 1"),
+        ('[["a","int8",[true]]]', "entry 0"),
+        ('[["a","int8",[-1]]]', "entry 0"),
+        ('[["a","int8",[1],0]]', "entry 0"),
+        (json.dumps([["a", "int8", [1 << 63]]]), "entry 0"),
+        (json.dumps([["a", "int8", [1] * 33]]), "entry 0"),
+        (json.dumps([["a", "int16", [0, 1 << 62]]]), "'a' has an impossible shape"),
+        (json.dumps([["a", "x" * 1000, []]]), "'a' has the unknown dtype 'x{79}$"),
+        (json.dumps([[name, "int8", [1 << 62]] for name in "abcd"]), f"described as {1 << 64} bytes"),
+    ],
+    ids=lambda it: it[:30],
+)
+def test_a_wrong_description_is_named(text: str, fault: str) -> None:
+    with pytest.raises(_layout.Malformed, match=fault):
+        _layout.views(text, b"")
+
+
 def test_a_description_after_the_arrays_has_a_limit() -> None:
     for length in (_layout._MAX_TRAILER, _layout._MAX_TRAILER + 1):
         assert is_accepted(b"0\n%d\n" % length + b"[]".ljust(length)) == (length == _layout._MAX_TRAILER)
+
+
+def test_each_path_with_one_array_gives_its_name() -> None:
+    chance = random.Random(3)
+    # The characters around "." decide the order in which the paths are searched.
+    keys = ["", "a", "a.b", "a-", "a/", "b", "0", "0.a", ".", "\ud800"]
+
+    def draw(path: str, prefix: str, depth: int) -> object:
+        if depth == 0 or chance.random() < 0.3:
+            found[path].add(name := chance.choice("xyz"))
+            return {chance.choice(["$array", "$bytes"]): name}
+        if chance.random() < 0.3:
+            return [draw(f"{prefix}{at}", f"{prefix}{at}.", depth - 1) for at in range(chance.randrange(3))]
+        return {key: draw(prefix + key, f"{prefix}{key}.", depth - 1) for key in chance.sample(keys, 3)}
+
+    for _ in range(500):
+        found: dict[str, set[str]] = collections.defaultdict(set)
+        value = draw("", "", 3)
+        paths = {it for it in (*found, *keys) if chance.random() < 0.7}
+        expected = {path: min(names) for path, names in found.items() if path in paths and len(names) == 1}
+        assert _json.names_at(json.dumps(value).encode(), paths) == expected
+        assert _native.names_in(value) == set().union(*found.values())
 
 
 SCALARS = st.one_of(

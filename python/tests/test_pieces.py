@@ -9,6 +9,7 @@ import random
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Iterator
 from typing import Any
 
@@ -178,6 +179,40 @@ def test_a_message_that_does_not_fit_writes_nothing(length: int) -> None:
         with pytest.raises(ValueError, match="the response has float64"):
             channel.bind(remote.weights, into={"a": a, "b": np.ones(3)})()
         assert a.all() and remote.echo(1) == 1
+
+
+@pytest.mark.parametrize("length", [4, 100_000])
+def test_each_call_sees_the_arrays_of_into_as_they_are_then(length: int) -> None:
+    with served("plain") as (store, channel, remote):
+        into = {"a": np.zeros(length), "b": np.zeros(2)}
+        pull = channel.bind(remote.weights, into=into)
+        store.own = {"a": np.ones(length), "b": np.ones(2)}
+        pull()
+        earlier, into["a"], store.own["a"] = into["a"], np.zeros(length), np.full(length, 2.0)
+        pull()
+        assert (earlier == 1).all() and (into["a"] == 2).all()
+
+        gone = weakref.ref(earlier)
+        del earlier
+        assert gone() is None and remote.load(into)
+        into["a"].resize((2, length // 2), refcheck=False)
+        with pytest.raises(ValueError, match=r"is float64 with shape \(2, "):
+            pull()
+        store.own["a"].flags.writeable = False
+        with pytest.raises(ucrpc.Internal):
+            remote.load({"a": np.ones(length), "b": np.ones(2)})
+        assert (store.own["a"] == 2).all()
+
+
+def test_a_future_copies_its_small_arguments_if_its_result_comes_in_pieces() -> None:
+    with served("plain") as (_, channel, remote):
+        sent, into = np.ones(3), np.zeros(3)
+        # The call cannot leave while another owns the memory of its `into`.
+        owner = _native.Claim([into], None)
+        call = ucrpc.future(channel.bind(remote.echo, into={"result": into}), sent)
+        sent[:] = 2
+        owner.release()
+        assert call.result().tolist() == [1, 1, 1]
 
 
 def test_mistakes_in_a_servers_into_are_named() -> None:

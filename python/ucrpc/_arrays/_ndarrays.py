@@ -114,9 +114,10 @@ def needs_no_snapshot(array: Array) -> bool:
     return array.base is not None and (is_native(array) or is_immutable(array)) and is_packed(array)
 
 
-def snapshot(array: Array) -> Array:
+def snapshot(array: Array, copies_regions: bool = False) -> Array:
     """The form on the wire, for bytes that leave after the program has got its array back."""
-    return array if needs_no_snapshot(array) else packed_copy(array)
+    is_kept = needs_no_snapshot(array) and (not copies_regions or is_immutable(array))
+    return array if is_kept else packed_copy(array)
 
 
 def total_bytes(arrays: Mapping[str, Array]) -> int:

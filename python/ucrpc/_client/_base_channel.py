@@ -149,7 +149,9 @@ class Caller:
                 raise error
 
         yield from _staging.wait_for_writers(sources, check)
-        options.send = yield from _staging.to_host(options.send, check)
+        if options.payload is not None:
+            yield from options.payload.to_host(check)
+            _, options.send = options.payload.parts(None)
         if into := into or options.into:
             yield from _staging.wait_for_readers(into.on_devices, check)
         self._shorten(options, time.monotonic() - start, streams)

@@ -19,7 +19,7 @@ from .._core._errors import Unimplemented, bad_request, bad_response
 from .._core._file import File
 from .._core._sans_io import Steps
 from .._payload import _chunked
-from .._payload._chunked import SUFFIX, Outgoing
+from .._payload._chunked import SUFFIX, Writer
 from .._payload._current_call import parent
 from .._payload._incoming import Incoming
 from .._payload._options import (
@@ -31,6 +31,7 @@ from .._payload._options import (
     Prepared,
     check_names,
 )
+from .._payload._outgoing import Outgoing
 from .._payload._received import Reply, Response, receive_response, unpack_response
 from .._payload._targets import by_path, to_targets
 from ._base_channel import Caller
@@ -173,23 +174,29 @@ class Binding:
     ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         if self._is_bare and (packed or not arrays):
             return channel.call(self.path, message, options, parent(), packed), None
-        if is_deferred and packed is None and not self._lends:
-            arrays = {name: _ndarrays.snapshot(it) for name, it in _ndarrays.to_arrays(arrays).items()}
+
         into = None if self._into is None else to_targets(self._into)
-        spans = _ndarrays.to_spans(arrays) if packed is None and arrays else None
-        uploads = spans if spans and _needs_chunks(spans) else None
         downloads = self._may_get_huge
         if into:
             downloads = _needs_chunks(into) or (downloads and not all(map(_ndarrays.is_native, into.arrays.values())))
+
+        request = None
+        # A call in pieces takes no packed arrays.
+        if arrays and (packed is None or downloads):
+            request, packed = Outgoing(arrays), None
+            if is_deferred and not self._lends:
+                request.detach()
+
+        uploads = request is not None and _needs_chunks(request.spans)
         if (uploads or downloads) and time.monotonic() >= self._chunks_from:
-            opening = Prepared({**options, "send": None if uploads else arrays}, CALL_OPTIONS)
+            opening = Prepared(options, CALL_OPTIONS, payload=None if uploads else request)
             if opening.timeout is None:
                 # The channel's own timeout would end when the stream is open.
                 opening.timeout = self._caller._settings.timeout
-            call = self._chunked(channel, parent(), options, opening, message, arrays, into, uploads)
+            call = self._chunked(channel, parent(), options, opening, message, request, into)
             return self._caller._owning(into, call, opening) if into else call
 
-        prepared = self._prepare(options, None if packed else arrays, into)
+        prepared = self._prepare(options, request, into)
         if into and prepared:
             return self._caller._owning(into, self._whole(channel, parent(), prepared, message, packed), prepared)
         if _device.in_use and prepared and prepared.has_devices():
@@ -213,15 +220,13 @@ class Binding:
         )
         return self.result_of(reply)
 
-    def _prepare(
-        self, options: CallOptions, send: dict[str, Array] | None, into: _native.Spans | None
-    ) -> Prepared | None:
-        if not (options or send or into):
+    def _prepare(self, options: CallOptions, request: Outgoing | None, into: _native.Spans | None) -> Prepared | None:
+        if not (options or request or into):
             return None
-        if send:
-            _ndarrays.check_frame(send, bad_request)
+        if request is not None:
+            _ndarrays.check_frame(request.arrays, bad_request)
 
-        prepared = Prepared({**options, "send": send} if send else options, CALL_OPTIONS)
+        prepared = Prepared(options, CALL_OPTIONS, payload=request)
         if into:
             prepared.receive_into(into)
         return prepared
@@ -249,17 +254,19 @@ class Binding:
         options: CallOptions,
         opening: Prepared,
         message: bytes,
-        arrays: dict[str, Array],
+        request: Outgoing | None,
         into: _native.Spans | None,
-        uploads: _native.Spans | None,
     ) -> Steps[Any]:
-        request = Outgoing(message, uploads, self._caller._settings.max_message, "channel") if uploads else None
-        if _device.in_use and (_device.among(arrays.values()) or (into and into.on_devices)):
-            yield from self._caller._stage(opening, served, sources=arrays.values() if uploads else (), into=into)
+        """The arrays of `request` travel in pieces too, unless `opening` has them."""
+        upload, on_devices = None, request.on_devices if request else []
+        if request is not None and opening.payload is None:
+            upload = Writer(message, request.spans, self._caller._settings.max_message, "channel")
+        if on_devices or (into and into.on_devices):
+            yield from self._caller._stage(opening, served, sources=on_devices if upload else (), into=into)
 
         sender, chunks = _native.pipe()
         try:
-            first = chunks if uploads else message
+            first = chunks if upload else message
             replies, *_ = yield channel.open(self.path + SUFFIX, first, opening, served, is_both=True)
         except Unimplemented as error:
             # A handler may raise this too, and must not run twice.
@@ -267,19 +274,19 @@ class Binding:
                 raise
             self._chunks_from = time.monotonic() + _ASK_AGAIN
         else:
-            return (yield from self._exchange(request, sender, replies, into))
+            return (yield from self._exchange(upload, sender, replies, into))
 
-        if prepared := self._prepare(options, arrays, into):
+        if prepared := self._prepare(options, request, into):
             prepared.claim = opening.claim
         return (yield from self._whole(channel, served, prepared, message))
 
     def _exchange(
-        self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: _native.Spans | None
+        self, upload: Writer | None, sender: _native.Sender, replies: _native.Receiver, into: _native.Spans | None
     ) -> Steps[Any]:
         batches = replies.batches()
         try:
             # If the server stops reading, its reply says why.
-            if request is not None and (yield from request.send(sender, batches, replies)):
+            if upload is not None and (yield from upload.send(sender, batches, replies)):
                 sender.finish()
 
             limit = self._caller._settings.max_message

@@ -40,32 +40,32 @@ def _check_size(size: int, limit: int, whose: str, failure: Callable[[str], RpcE
         raise failure(f"a message has {size} bytes with its arrays, and the {whose}'s max_message is {limit}: raise it")
 
 
-class Outgoing:
-    """A message that is about to leave. Raises if it is above the `max_message` of the channel or the server."""
+class Writer:
+    """Sends a message with its arrays. Making it raises if they exceed the `max_message` of `whose` side."""
 
     def __init__(self, message: bytes, spans: _native.Spans, limit: int, whose: str):
-        self.spans = spans
-        self.size = len(message) + spans.size
+        self._spans = spans
+        self._size = len(message) + spans.size
         # These are the codes of a message that travels whole.
-        _check_size(self.size, limit, whose, bad_response if whose == "server" else bad_request)
+        _check_size(self._size, limit, whose, bad_response if whose == "server" else bad_request)
         self._head = b"%b\n%b\n" % (message, _native.describe(spans.arrays).encode())
 
     def send(
         self, sender: _native.Sender, batches: _native.Batches | None, replies: _native.Receiver | None = None
     ) -> Steps[bool]:
         """Returns false if the peer has stopped reading, or has already replied. The caller has waited for devices."""
-        device = _staging.device_of(self.spans.on_devices)
-        if self.size <= _SINGLE and device is None:
-            return bool((yield sender.send([self._head, *map(_ndarrays.packed, self.spans.arrays.values())])))
+        device = _staging.device_of(self._spans.on_devices)
+        if self._size <= _SINGLE and device is None:
+            return bool((yield sender.send([self._head, *map(_ndarrays.packed, self._spans.arrays.values())])))
 
-        if self.size < _BATCH:
+        if self._size < _BATCH:
             batches = None
         if batches is not None:
             batches.want()
         if not (yield sender.send(self._head)):
             return False
 
-        cursor = _cursor.walk(self.spans, _BATCH)
+        cursor = _cursor.walk(self._spans, _BATCH)
         if device is not None:
             return (yield from _staging.send(cursor, device, sender, batches, replies))
         for batch in cursor:

@@ -8,11 +8,12 @@ from typing import Any, Literal, TypedDict
 import numpy as np
 
 from .. import _native
-from .._arrays import _device, _layout, _ndarrays
+from .._arrays import _device, _layout
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
 from .._core import _metadata
 from .._core._file import File
+from ._outgoing import Outgoing
 from ._targets import to_buffer, to_targets
 
 # Rust's default of 64 MiB would not fit the embedding matrix of a small model.
@@ -119,24 +120,6 @@ def check_types(settings: Any, options: Mapping[str, object]) -> None:
                 raise ValueError(f"{field.name} cannot be {value}: {_INSTEAD_OF_NO_LIMIT[field.name]}")
 
 
-def with_description(
-    metadata: _metadata.Metadata | None, arrays: dict[str, Array], is_plain: bool = False
-) -> tuple[_metadata.Entries, list[Array | bytes]]:
-    """The metadata of a message that has these packed arrays, and the pieces of its attachment.
-
-    With `is_plain`, the only array is an attachment, and gets no description.
-    """
-    entries = _metadata.encode(metadata) if metadata else []
-    if not arrays:
-        return entries, []
-    if is_plain:
-        return entries, [*arrays.values()]
-
-    text, trailer = _layout.describe(arrays)
-    entries.append((_layout.ENCODED_KEY, text.encode()))
-    return entries, [*arrays.values(), trailer] if trailer else [*arrays.values()]
-
-
 def check_no_arrays(arrays: object) -> None:
     """Raises if a message with an attachment also has `arrays`."""
     if arrays:
@@ -154,6 +137,7 @@ class Prepared:
         "into",
         "is_lent",
         "metadata",
+        "payload",
         "send",
         "source_file",
         "target_file",
@@ -161,15 +145,16 @@ class Prepared:
         "timeout",
     )
 
-    def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
+    def __init__(
+        self, options: CallOptions, known: frozenset[str], is_deferred: bool = False, payload: Outgoing | None = None
+    ):
+        """`payload` has the arrays of a bound function's arguments."""
         check_names(options, known)
         self.given = options
         self.timeout = options.get("timeout")
 
-        self.is_lent = False
         self.source_file: _native.OpenFile | None = None
         self.target_file: _native.OpenTarget | None = None
-        arrays = {}
         send = options.get("send")
         if (attachment := options.get("attachment")) is not None:
             check_no_arrays(send)
@@ -180,13 +165,18 @@ class Prepared:
             else:
                 self.source_file = attachment._for_reading()
         if send is not None:
-            arrays = _ndarrays.to_arrays(send)
+            payload = Outgoing(send, copies_regions=is_deferred)
+            payload.is_plain = attachment is not None
             if is_deferred:
-                arrays = {name: _ndarrays.packed_copy(it) for name, it in arrays.items()}
-            else:
-                arrays = {name: _ndarrays.packed(it) for name, it in arrays.items()}
-                self.is_lent = not all(map(_ndarrays.is_immutable, arrays.values()))
-        self.metadata, self.send = with_description(options.get("metadata"), arrays, attachment is not None)
+                payload.detach()
+
+        self.payload, metadata = payload, options.get("metadata")
+        self.send: list[Array | bytes]
+        if payload is None:
+            self.metadata, self.send, self.is_lent = _metadata.encode(metadata) if metadata else [], [], False
+        else:
+            self.metadata, self.send = payload.parts(metadata)
+            self.is_lent = payload.is_lent
 
         self._expected = ("", b"")
         self.into: _native.Spans | None = None

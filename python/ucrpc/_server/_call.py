@@ -16,8 +16,8 @@ from .._core._errors import Cancelled, DeadlineExceeded, bad_request, bad_respon
 from .._core._file import FILE_KEY, File
 from .._core._reactor import runs_on_loop
 from .._core._sans_io import Steps
-from .._gpu import _staging
-from .._payload._options import check_no_arrays, with_description
+from .._payload._options import check_no_arrays
+from .._payload._outgoing import Outgoing
 from .._payload._received import Contents, Received, Reply
 from ._json_budget import JsonBudget
 from ._permit import Permit
@@ -33,7 +33,6 @@ class ServerCall(Received):
 
     __slots__ = (
         "_arguments",
-        "_is_plain",
         "budget",
         "claim",
         "has_written",
@@ -56,11 +55,10 @@ class ServerCall(Received):
         """Sets all attributes. As `__init__`, this would cost each call several hundred instructions more."""
         self.request = request
         self._contents = None
-        self.response: tuple[dict[str, str | bytes], dict[str, Array]] | None = None
-        self._is_plain = False
+        self.response: tuple[dict[str, str | bytes], Outgoing] | None = None
         # The read of a `File` that is the attachment, while a handler on a loop has not waited for it.
         self.reading: _native.Op | None = None
-        # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
+        # The arrays of a method's arguments once they are read, and those of its result until `outgoing` takes them.
         self._arguments: dict[str, Array] | None = None
         self.result: dict[str, Array] | None = None
         self.sender: _native.Sender | None = None
@@ -127,43 +125,46 @@ class ServerCall(Received):
         """Adds to the response, as `Context.send` describes."""
         if self.request.is_answered and not self.is_chunked:
             raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")
-        if self.response is None:
-            self.response = ({}, {})
+        entries, payload = self.outgoing()
         if metadata is not None:
-            self.response[0].update(metadata)
-        if attachment is not None or self._is_plain:
-            check_no_arrays(arrays or (self.response[1] and not self._is_plain))
+            entries.update(metadata)
+        if attachment is not None or payload.is_plain:
+            check_no_arrays(arrays or (payload.arrays and not payload.is_plain))
         if isinstance(attachment, File):
             is_on_loop = runs_on_loop()
             self.reading = self.request.read_file(attachment._for_reading(), is_on_loop)
-            self.response[1].clear()
+            payload.arrays.clear()
             if not is_on_loop:
                 self._finish_reading()
         elif attachment is not None:
             self.reading = None
             arrays = {_layout.PLAIN: attachment}
         if arrays is not None:
-            for name, array in _ndarrays.to_arrays(arrays).items():
-                self.response[1][name] = self._snapshot(array)
-        self._is_plain |= attachment is not None
+            payload.add(arrays)
+        payload.is_plain |= attachment is not None
 
-    def _snapshot(self, array: Array) -> Array:
-        """A load could write to a region while the response leaves, so a server with loads copies its arrays too."""
-        is_copied = self.permit is not None and not _ndarrays.is_immutable(array)
-        return _ndarrays.packed_copy(array) if is_copied else _ndarrays.snapshot(array)
+    def outgoing(self) -> tuple[dict[str, str | bytes], Outgoing]:
+        """The metadata and the arrays of the response. Those of the result are only lent."""
+        if self.response is None:
+            # A load could write to a region while the response leaves.
+            self.response = {}, Outgoing(None, self.permit is not None)
+        if result := self.result:
+            self.result = None
+            self.response[1].lend(result)
+        return self.response
 
     def detach(self, item: Encoded) -> Encoded:
         """Makes a stream's item with an attachment independent of later loads."""
         if self.permit is not None and type(item) is tuple and isinstance(item[1], np.ndarray):
-            return item[0], self._snapshot(item[1])
+            return item[0], _ndarrays.snapshot(item[1], copies_regions=True)
         return item
 
     def take_block(self, block: Any) -> None:
         """Makes the result of `reading` the attachment."""
-        assert self.response is not None
+        _, payload = self.outgoing()
         self.reading = None
-        check_no_arrays(self.response[1])
-        self.response[1].update(_layout.views(None, block or b""))
+        check_no_arrays(payload.arrays)
+        payload.add(_layout.views(None, block or b""))
 
     def _finish_reading(self) -> None:
         if (reading := self.reading) is None:
@@ -176,52 +177,43 @@ class ServerCall(Received):
 
     def sent(self) -> Reply[None]:
         self._finish_reading()
-        metadata, arrays = self.response or ({}, {})
-        return Reply(None, Contents(_metadata.decode(_metadata.encode(metadata)), dict(arrays)))
+        metadata, payload = self.response or ({}, Outgoing())
+        return Reply(None, Contents(_metadata.decode(_metadata.encode(metadata)), payload.arrays.copy()))
 
     def parts(self) -> tuple[_metadata.Entries, list[Array | bytes]] | None:
         if self.response is None:
             return None
         self._finish_reading()
-        metadata, arrays = self.response
-        if self._is_plain and not _ndarrays.total_bytes(arrays) and FILE_KEY.encode() in dict(self.request.metadata):
+        metadata, payload = self.response
+        is_empty = payload.is_plain and not _ndarrays.total_bytes(payload.arrays)
+        if is_empty and FILE_KEY.encode() in dict(self.request.metadata):
             metadata = metadata | {FILE_KEY: "empty"}
-        return with_description(metadata, arrays, self._is_plain and len(arrays) == 1)
+        return payload.parts(metadata)
 
-    def copy_result(self) -> None:
-        if result := self.result:
-            self.result = None
-            _ndarrays.check_frame(result, bad_response)
-            self.send(result)
+    def copy_result(self, keeps_devices: bool = False) -> None:
+        if (self.result or self.response) and (payload := self.outgoing()[1]).lent:
+            _ndarrays.check_frame(payload.lent, bad_response)
+            check_no_arrays(payload.is_plain)
+            payload.detach(keeps_devices)
 
-    def on_devices(self) -> list[_device.OnDevice]:
-        _, sent = self.response or ({}, {})
-        return _device.among([*sent.values(), *(self.result or {}).values()])
+    def has_devices(self) -> bool:
+        return bool(_device.among((self.result or {}).values()) or (self.response and self.response[1].on_devices))
 
     def to_host(self, is_async: bool) -> Steps[None]:
         """Like `copy_result`, and leaves no tensor of the response on a device."""
-        if is_async:
-            # Other tasks run meanwhile, and may change the result.
-            self.copy_result()
-
-        result, self.result = _ndarrays.to_arrays(self.result or {}), None
-        _ndarrays.check_frame(result, bad_response)
-        metadata, arrays = self.response or ({}, {})
-        arrays |= {name: it if _device.among([it]) else self._snapshot(it) for name, it in result.items()}
-
-        copies = yield from _staging.to_host(list(arrays.values()), self.check_awaited)
-        self.response = metadata, dict(zip(arrays, copies, strict=True))
+        # On a loop, other tasks run meanwhile, and may change the result's tensors.
+        self.copy_result(keeps_devices=not is_async)
+        yield from self.outgoing()[1].to_host(self.check_awaited)
 
     def check_awaited(self) -> None:
         check_alive(self.request, "while the call waited for the work on a device")
 
-    def take_arrays(self) -> dict[str, Array]:
+    def take_arrays(self) -> Outgoing:
         """Removes all arrays from the response."""
-        metadata, sent = self.response or ({}, {})
-        arrays = sent | (self.result or {})
-        self.response = (metadata, {})
-        self.result = None
-        return arrays
+        metadata, payload = self.outgoing()
+        self.response = metadata, Outgoing(None, self.permit is not None)
+        self.response[1].is_plain = payload.is_plain
+        return payload
 
     def reply(self, message: bytes, host: _native.Host | None) -> None:
         """Responds with as few copies as possible. `host` is the dispatcher, if this thread runs it."""
@@ -234,10 +226,10 @@ class ServerCall(Received):
                 self.result = None
                 return request.reply_packed(message, packed)
 
-            is_short = _ndarrays.total_bytes(result) <= min(request.max_loan, _native.MAX_FRAME)
-            if host is not None and is_short and all(map(_may_lend, result.values())):
-                self.result = None
-                return host.reply(request, message, *with_description(None, result))
+            _, payload = self.outgoing()
+            if host is not None and payload.prefers_loan(min(request.max_loan, _native.MAX_FRAME)):
+                self.response = None
+                return host.reply(request, message, *payload.parts(None))
 
         self.copy_result()
         request.reply(message, self.parts())
@@ -256,7 +248,3 @@ def check_alive(request: _native.Request, when: str = "before the handler could 
     if request.time_left == 0:
         raise DeadlineExceeded(f"the deadline has passed {when}")
     raise Cancelled(f"the caller has given up {when}")
-
-
-def _may_lend(array: Array) -> bool:
-    return _ndarrays.is_packed(array) and not _ndarrays.needs_no_snapshot(array)

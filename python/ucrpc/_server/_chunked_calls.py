@@ -7,18 +7,18 @@ one. They run inside the interceptors, which may hold a lock on the arrays, unle
 import contextlib
 import enum
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from .. import _native
-from .._arrays import _device, _ndarrays
+from .._arrays import _ndarrays
 from .._arrays._layout import Malformed
 from .._core import _metadata
 from .._core._errors import Cancelled, ResourceExhausted, bad_request
 from .._core._sans_io import Steps
 from .._gpu import _staging
 from .._payload import _chunked
-from .._payload._chunked import Outgoing
 from .._payload._incoming import Incoming
+from .._payload._outgoing import Outgoing
 from ._call import TRAILER_KEY, ServerCall
 from ._destination import Destination
 from ._runners import Runner
@@ -88,17 +88,13 @@ class ChunkedTransfers:
         self, message: bytes, call: ServerCall, runner: Runner, is_async: bool, is_intercepted: bool
     ) -> None:
         """Ends the use of the handler's arrays. After a copy, interceptors can still add arrays to the response."""
-        result = call.result or {}
-        size = _ndarrays.total_bytes(result)
+        _, payload = call.outgoing()
+        size = _ndarrays.total_bytes(payload.lent)
         if (is_async and size <= _MAX_SNAPSHOT) or (is_intercepted and size <= _MAX_INTERCEPTED_SNAPSHOT):
-            # Only a server with loads copies the arrays of a region.
-            is_detached = call.permit is not None or all(
-                _ndarrays.is_immutable(it) or not _ndarrays.needs_no_snapshot(it) for it in result.values()
-            )
             call.copy_result()
-            if is_detached:
+            if not payload.is_lent:
                 # A copy on a device is only queued so far.
-                await _wait_for_writers(call.on_devices(), call, runner)
+                await _wait_for_writers(payload, call, runner)
                 return
         await self._send(message, call, runner)
 
@@ -111,12 +107,13 @@ class ChunkedTransfers:
 
         # The response that opens a stream leaves before the interceptors end, and in an upload even before the handler.
         if call.sender is not None and TRAILER_KEY in _metadata.decode(call.request.metadata):
-            metadata, _ = call.response or ({}, {})
+            metadata, _ = call.outgoing()
             await runner.transfer(_send_trailer(call.sender, metadata))
 
     async def _send(self, message: bytes, call: ServerCall, runner: Runner) -> None:
-        response = Outgoing(message, _ndarrays.to_spans(call.take_arrays()), self._max_message, "server")
-        await _wait_for_writers(response.spans.on_devices, call, runner)
+        payload = call.take_arrays()
+        response = _chunked.Writer(message, payload.spans, self._max_message, "server")
+        await _wait_for_writers(payload, call, runner)
         sender = call.open()
         # Interceptors may still call `cx.send`.
         call.is_chunked = True
@@ -124,8 +121,8 @@ class ChunkedTransfers:
             raise Cancelled("nobody reads the result any more")
 
 
-async def _wait_for_writers(arrays: Iterable[object], call: ServerCall, runner: Runner) -> None:
-    if tensors := _device.among(arrays):
+async def _wait_for_writers(payload: Outgoing, call: ServerCall, runner: Runner) -> None:
+    if tensors := payload.on_devices:
         await runner.transfer(_staging.wait_for_writers(tensors, call.check_awaited))
 
 

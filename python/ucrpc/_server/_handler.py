@@ -9,15 +9,15 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import Any, TypeAlias, TypeVar
 
 from .. import _native
-from .._arrays import _arrow, _device, _ndarrays
+from .._arrays import _arrow, _device
 from .._arrays._layout import Malformed
 from .._codec._stream_items import WITH_ATTACHMENTS, Decoder, Encoded, as_async, encode_item
 from .._core import _metadata
 from .._core._errors import INTERNAL, Cancelled, RpcError, bad_response
 from .._core._file import File, not_found
 from .._core._logging import log
-from .._gpu import _staging
 from .._payload._chunked import SUFFIX
+from .._payload._outgoing import Outgoing
 from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers, Offer
 from ._context import Context, enter
@@ -196,7 +196,7 @@ class Handler:
             return await self._stream(result, call, runner)
         response = result if self.encode is None else self._prepare(self.encode, result, call)
         if self.chunked is not None:
-            self._prepare(_ndarrays.to_arrays, call.result or {})
+            self._prepare(call.outgoing)
             await self.chunked.copy_or_send(response, call, runner, self.is_async, bool(self.interceptors))
         return response
 
@@ -243,14 +243,16 @@ class Handler:
                 items.close()
 
     async def _to_host(self, call: ServerCall, runner: Runner) -> None:
-        if call.on_devices():
+        if call.has_devices():
             await runner.transfer(call.to_host(self.is_async))
 
     async def _item_to_host(self, parts: list[Any], call: ServerCall, runner: Runner) -> list[Any]:
+        item = Outgoing({str(at): it for at, it in enumerate(parts)})
         if self.is_async:
             # Other tasks run meanwhile, and may change the item.
-            parts = [it if type(it) is bytes else _ndarrays.snapshot(it) for it in parts]
-        return await runner.transfer(_staging.to_host(parts, call.check_awaited))
+            item.detach()
+        await runner.transfer(item.to_host(call.check_awaited))
+        return list(item.arrays.values())
 
     def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
         """Runs a step that prepares a result for the wire. The paths of small calls have this inline."""
