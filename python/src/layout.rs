@@ -18,7 +18,7 @@ use crate::{
     callback,
     errors::invalid,
     json::scalars::{close, write_ascii_string, write_integer},
-    memory::{buffer::Buffer, device::DeviceArray, export::with_bytes},
+    memory::{buffer::Buffer, device::DeviceArray, export::with_bytes, spans::wire_name},
 };
 
 /// The metadata that has the description.
@@ -30,13 +30,7 @@ const ARROW: &str = "\"arrow\"";
 /// Up to so many bytes, a copy is cheaper than a loan. Their description also fits into metadata.
 const SMALL: usize = (32 << 10) - KEY.len();
 
-static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static PARSE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-/// The name of a dtype on the wire. Raises `TypeError` if it cannot travel.
-pub(crate) fn wire_name<'py>(dtype: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    callback::call(NAME_OF.import(dtype.py(), "ucrpc._arrays._dtypes", "name_of")?, (dtype,))
-}
 
 fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     let py = arrays.py();

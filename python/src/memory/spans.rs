@@ -7,6 +7,7 @@ use pyo3::{
     exceptions::PyTypeError,
     intern,
     prelude::*,
+    sync::PyOnceLock,
     types::{PyDict, PyString, PyTuple},
 };
 
@@ -20,8 +21,14 @@ use crate::{
     callback,
     errors::invalid,
     json::encode::{NDARRAY, TO_ARRAY},
-    layout::wire_name,
 };
+
+static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+/// The name of a dtype on the wire. Raises `TypeError` if it cannot travel.
+pub(crate) fn wire_name<'py>(dtype: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    callback::call(NAME_OF.import(dtype.py(), "ucrpc._arrays._dtypes", "name_of")?, (dtype,))
+}
 
 /// Where the bytes of an array are.
 pub(super) enum Place {
