@@ -1,7 +1,7 @@
 """What must hold for any bytes that a peer sends. `python parsers.py [OPTION...] FOLDER...` fuzzes that with atheris.
 
 An input is a message of a stream, because that passes through all parsers: JSON, a description, and the arrays.
-The check of Arrow's data gets the same bytes, and so does the receiver of notes, as their text and as their row.
+The checks of Arrow's data get the same bytes, and so does the receiver of notes, as their text and as their row.
 """
 
 import contextlib
@@ -89,6 +89,8 @@ def is_accepted(item: bytes) -> bool:
     assert _json.names_at(item.partition(b"\n")[0], {"a", "b.0"}).keys() <= {"a", "b.0"}
     with contextlib.suppress(ValueError):
         assert item.startswith(_native.check_arrow(item, len(item)) or b"")
+    with contextlib.suppress(ValueError):
+        _native.check_views([None, item[:32], item[32:], item], len(item[:32]) // 16, 0, True)
     are_notes_accepted(item)
     streamed = in_pieces(item)
     try:

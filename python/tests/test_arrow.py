@@ -458,6 +458,19 @@ def test_views_of_shared_text_are_valid_if_arrow_says_so() -> None:
     assert 50 < sum(verdicts) < 350
 
 
+@pytest.mark.parametrize("kind", [pa.string_view(), pa.binary_view()], ids=str)
+def test_damaged_views_get_the_verdict_of_arrow(kind: Any) -> None:
+    words = ["ü€", None, "twelve bytes", "", "€" * 5, "more than twelve ü", None, "x" * 13]
+    whole, verdicts = ipc(pa.record_batch({"x": pa.array(words, kind)})), []
+    # These places reach from the end of the text back to the number of nulls in the metadata.
+    for at in range(len(whole) - 208, len(whole) - 8):
+        for byte in (0, 1, 13, 0x80, 0xFF):
+            data = whole[:at] + bytes([byte]) + whole[at + 1 :]
+            verdicts.append(is_valid(lambda: pa.ipc.open_stream(data).read_all().validate(full=True)))  # noqa: B023
+            assert is_valid(functools.partial(_arrow.read, pa.Table, data)) == verdicts[-1], (at, byte)
+    assert 100 < sum(verdicts) < 900
+
+
 @pytest.mark.parametrize("nesting", NESTINGS)
 def test_damaged_dictionaries_and_views_pass_only_if_arrow_accepts_them(nesting: str) -> None:
     draw, refused = random.Random(0), 0

@@ -45,6 +45,11 @@ ARGUMENTS = "$arguments"
 # A peer can refer to one array many times. Where each reference may be copied, the repeats have so many bytes at most.
 _MAX_REPEATED = 64 << 20
 
+# A value that arrives with exactly its annotated one of these types needs no conversion and no check.
+_READY = (bool, int, float, str, bytes)
+# A message has neither notes nor flags if its last byte is above this one, because those are white space.
+_SPACE = ord(" ")
+
 # The bytes of a dictionary, those of an instance with its own dictionary and set, and those for each of its fields.
 _DICTIONARY = 192
 _INSTANCE = 512
@@ -293,11 +298,13 @@ class TypedSignature(Signature):
     def apply_annotations(self, arguments: dict[str, Any], message: bytes) -> None:
         unset: Unset = _unset.find(message, arguments) if self._takes_models else NOTHING
         flags = notes = None
-        if message.endswith(ENDS_OF_ROWS):
+        if message[-1] <= _SPACE and message.endswith(ENDS_OF_ROWS):
             notes = _notes.read(message)
             flags = flags_in(message, bool(notes))
         for name, plain in arguments.items():
             slot = self._slots[name if self._others is None or name in self._named else self._others]
+            if type(plain) is slot.ready and notes is None:
+                continue
             if flags:
                 try:
                     slot.validation.check_flags(plain, *flags[name])
@@ -332,6 +339,7 @@ class _Slot:
         self._is_argument = is_argument
         self.converter = Converter(hint, what)
         self.has_models = self.converter.has_models
+        self.ready = hint if hint in _READY else None
         self.watches_sending = self.watches_receiving = True
         self._validation: Validation | None = None
         # An item of this class travels as the attachment of an empty message.
@@ -360,9 +368,12 @@ class _Slot:
     def decode(self, message: bytes, arrays: dict[str, Array], max_repeated: float) -> Any:
         """Decodes a value that is a whole message. Raises `Malformed`."""
         plain = _json.decode(message, arrays, max_repeated)
+        has_rows = message[-1] <= _SPACE
+        if type(plain) is self.ready and not has_rows:
+            return plain
         try:
             unset = _unset.find(message, plain) if self.has_models else NOTHING
-            if message.endswith(_notes.ENDS) and (note := _notes.read(message).get("")):
+            if has_rows and message.endswith(_notes.ENDS) and (note := _notes.read(message).get("")):
                 value = _arrival.convert(self.converter, plain, unset, note)
             else:
                 value = self.converter.convert(plain, unset)
