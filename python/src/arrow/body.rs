@@ -7,6 +7,9 @@ use super::{bits, column::Dictionary};
 /// Each buffer begins at a multiple of this.
 pub(super) const ALIGNMENT: usize = 8;
 
+/// The lists of a body begin with room for this many entries, which spares a batch of a few columns their growth.
+const USUAL: usize = 12;
+
 pub(super) struct Piece<'a> {
     pub(super) bytes: Cow<'a, [u8]>,
     /// The width of a row, and a bitmap whose zeros are the rows to clear.
@@ -43,7 +46,9 @@ pub(super) struct Body<'a> {
 
 impl<'a> Body<'a> {
     pub(super) fn new(rows: usize, id: Option<usize>) -> Self {
-        Self { rows, id, ..Self::default() }
+        let (nodes, buffers, pieces) =
+            (Vec::with_capacity(USUAL), Vec::with_capacity(USUAL), Vec::with_capacity(USUAL));
+        Self { rows, id, nodes, buffers, pieces, ..Self::default() }
     }
 
     /// Adds one buffer that consists of these parts.

@@ -5,13 +5,13 @@ pyarrow is never imported here. A program that has one of its values or annotati
 
 import functools
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
 
 from .. import _native
-from ._arrow_check import is_quick, validate
+from ._arrow_check import validate, validator_for
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
 
@@ -79,18 +79,14 @@ def _at_least_one(reader: Any) -> Iterator[Any]:
         )
 
 
-def _lone_schema(stream: Any) -> bytes | None:
-    """Checks a stream. Returns the message of its schema if that may be cached, and only one batch follows it."""
-    message = _native.check_arrow(stream, _MAX_SCHEMA)
-    return None if message is None or _EXTENSION in message else message
-
-
 @functools.lru_cache(maxsize=_SCHEMAS)
-def _parse_schema(message: bytes) -> tuple[Any, bool]:
-    """The schema, and whether pyarrow's own validation takes linear time for one batch of it."""
+def _parse_schema(message: bytes) -> tuple[Any, Callable[[Any, int], None]]:
+    """The schema, or `None` if it must not be kept, and the function that validates one batch of it."""
+    if _EXTENSION in message:
+        return None, validate
     pyarrow = sys.modules["pyarrow"]
     schema = pyarrow.ipc.read_schema(pyarrow.py_buffer(message))
-    return schema, is_quick(schema.types, 1)
+    return schema, validator_for(schema.types)
 
 
 def to_array(value: Any) -> Array:
@@ -106,23 +102,22 @@ def read(kind: Any, stream: Any) -> Any:
     """
     pyarrow = sys.modules["pyarrow"]
     try:
-        schema = _lone_schema(stream)
+        # This is the message of the schema, if only one batch follows it.
+        message = _native.check_arrow(stream, _MAX_SCHEMA) or b""
         buffer = pyarrow.py_buffer(stream)
         if buffer.address % _ALIGNMENT:
             buffer = pyarrow.py_buffer(_native.copy_of([stream]))
 
-        parsed, is_flat = (None, False) if schema is None else _parse_schema(schema)
-        if kind is pyarrow.Table:
+        schema, check = _parse_schema(message) if message else (None, validate)
+        if schema is not None:
+            value = pyarrow.ipc.read_record_batch(buffer.slice(len(message)), schema)
+        elif kind is pyarrow.Table:
             value = pyarrow.RecordBatchStreamReader(pyarrow.BufferReader(buffer)).read_all()
-        elif schema is None:
+        else:
             value = _only_batch(list(pyarrow.RecordBatchStreamReader(pyarrow.BufferReader(buffer))))
-        else:
-            value = pyarrow.ipc.read_record_batch(buffer.slice(len(schema)), parsed)
-
-        if is_flat:
-            value.validate(full=True)
-        else:
-            validate(value, buffer.size)
+        check(value, len(stream))
+        if type(value) is not kind:
+            value = kind.from_batches([value])
     except (pyarrow.ArrowException, OSError, ValueError) as error:
         raise Malformed(f"the data of Arrow is refused: {error!s:.500}") from None
     return value

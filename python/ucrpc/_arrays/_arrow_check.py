@@ -5,6 +5,7 @@ That function checks a dictionary again for each chunk that shares it, and a tex
 
 import functools
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from .. import _native
@@ -39,7 +40,7 @@ def _refers(kind: Any) -> bool:
     return _is_leaf(kind) or (isinstance(kind, pyarrow().BaseExtensionType) and _refers(kind.storage_type))
 
 
-def is_quick(types: list[Any], chunks: int) -> bool:
+def _is_quick(types: list[Any], chunks: int) -> bool:
     """Returns true if pyarrow's own validation takes linear time for columns of these types."""
     dictionaries = 0
     for kind in filter(_refers, types):
@@ -52,7 +53,7 @@ def is_quick(types: list[Any], chunks: int) -> bool:
 def validate(value: Any, length: int) -> None:
     """Checks a batch or a table from a stream of `length` bytes. Raises `ValueError` or an exception of pyarrow."""
     chunks = value.column(0).num_chunks if isinstance(value, pyarrow().Table) and value.num_columns else 1
-    if is_quick(value.schema.types, chunks):
+    if _is_quick(value.schema.types, chunks):
         value.validate(full=True)
         return
 
@@ -60,6 +61,26 @@ def validate(value: Any, length: int) -> None:
     checker = _Checker(length)
     for column in value.columns:
         checker.check(getattr(column, "chunks", [column]))
+
+
+def validator_for(types: list[Any]) -> Callable[[Any, int], None]:
+    """Returns a function that does the work of `validate` for one batch with these types, without looking at them."""
+    if _is_quick(types, 1):
+        return lambda batch, length: batch.validate(full=True)
+    if not _is_quick([it for it in types if not _is_view(it)], 1):
+        return validate
+    are_text = [_view_ids().get(it.id) for it in types]
+
+    def validate_with_views(batch: Any, length: int) -> None:
+        batch.validate()
+        for at, is_text in enumerate(are_text):
+            column = batch.column(at)
+            if is_text is None:
+                column.validate(full=True)
+            else:
+                _native.check_views(column.buffers(), len(column), column.null_count, is_text)
+
+    return validate_with_views
 
 
 class _Checker:
