@@ -137,7 +137,7 @@ fn a_panic_in_the_authenticator_refuses_only_its_connection() {
     let odd =
         Channel::builder(bed.server.address()).on(&bed.on.client).credentials(&b"odd"[..]).connect_lazy().unwrap();
     for _ in 0..2 {
-        // Each call uses a new connection, because the server closes those that it could not authenticate.
+        // Each call uses a new connection, because a channel leaves one whose credentials were refused.
         assert_eq!(call(&odd, "echo", b""), Err(Code::ERPCAUTH));
     }
     assert_eq!(bed.server.stats().started, 1, "only the witness's call");

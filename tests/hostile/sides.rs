@@ -256,11 +256,15 @@ fn a_client_gets_one_token_at_a_time_and_four_side_connections() {
 }
 
 #[test]
-fn a_client_that_is_not_let_in_gets_no_token() {
+fn a_client_that_is_not_let_in_gets_no_token_and_cannot_stay() {
     let bed = ConcurrentServer::new(|server| server.authenticate(|_| Err::<(), _>(Status::unauthenticated("no"))));
     let mut main = bed.connect(ConnectionConfig::default());
     main.blocking_send(request("echo", MIB, b"wrong")).unwrap();
-    assert!(next(&mut main).is_none() && main.blocking_recv().is_err());
+    assert!(next(&mut main).is_none());
+
+    let last = main.blocking_recv().unwrap();
+    assert!(matches!(parse(&last.head, &Limits::DEFAULT), Ok(Step::Prpc(it)) if it.meta.signal == Signal::GoAway));
+    assert!(main.blocking_recv().is_err());
 }
 
 #[test]

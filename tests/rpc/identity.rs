@@ -18,6 +18,7 @@ use crate::bed::{Bed, Case, cases};
 pub const CASES: &[Case] = cases![
     an_authenticator_that_waits_holds_up_only_its_client,
     an_authenticator_that_cannot_decide_does_not_blame_the_client,
+    every_call_with_a_wrong_token_gets_the_refusal,
     credentials_change_while_calls_run,
     new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher,
 ];
@@ -85,6 +86,31 @@ fn an_authenticator_that_cannot_decide_does_not_blame_the_client(bed: &Bed) {
     assert_eq!(who(&channel, 50), vec![Err(Code::EAGAIN); 50]);
     down.store(false, SeqCst);
     assert_eq!(who(&channel, 1), [Ok("ada".into())]);
+}
+
+fn every_call_with_a_wrong_token_gets_the_refusal(bed: &Bed) {
+    let verdicts = Arc::new(Semaphore::new(0));
+    let shared = verdicts.clone();
+    let server = bed.serve(server().identify(move |token, _| {
+        let verdicts = shared.clone();
+        async move {
+            drop(verdicts.acquire().await);
+            if token == "wrong" { Err(Status::unauthenticated("no such token")) } else { Ok(token) }
+        }
+    }));
+    let client = EchoClient::new(bed.channel(&server).credentials("wrong").connect_lazy().unwrap());
+    let channel = client.caller();
+    channel.block_on(channel.connected()).unwrap();
+
+    // The server cannot read all of these before it answers the first.
+    let calls = [(); 50].map(|()| client.echo(EchoRequest::default()).attachment(vec![7; 10_000]).into_future());
+    verdicts.add_permits(1);
+    for result in channel.block_on(join_all(calls)) {
+        let status = result.unwrap_err();
+        assert!(status.code() == Code::ERPCAUTH && status.did_not_run(), "{status}");
+    }
+    channel.set_credentials("ada");
+    assert_eq!(who(channel, 1), [Ok("ada".into())]);
 }
 
 fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {

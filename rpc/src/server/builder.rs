@@ -207,8 +207,8 @@ impl ServerBuilder {
     }
 
     /// Verifies the credentials in the first call of each connection, and returns who the client is. They are empty if
-    /// the client sent none. After an error or a panic the server refuses the call with
-    /// [`ERPCAUTH`](crate::Code::ERPCAUTH), and closes the connection. It [asks again](Self::reauthenticate) each minute.
+    /// the client sent none. After an error or a panic the server refuses the connection's calls with
+    /// [`ERPCAUTH`](crate::Code::ERPCAUTH), and closes it within 5 s. It [asks again](Self::reauthenticate) each minute.
     ///
     /// Every call of the connection carries the identity:
     ///
