@@ -43,6 +43,7 @@ mod subchannel;
 mod subchannels;
 mod table;
 mod wait_queue;
+mod yielding;
 
 pub use self::balance::{CombinedCall, Group, MergedCall, Parallel, Part, ServerHealth, ServerState};
 pub use self::builder::ChannelBuilder;

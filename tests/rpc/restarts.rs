@@ -15,6 +15,7 @@ use crate::bed::{Bed, Case, cases};
 pub const CASES: &[Case] = cases![
     a_rolling_restart_under_pipelined_writes_fails_no_call,
     a_refused_write_does_not_run_behind_a_later_one,
+    a_loop_of_calls_to_a_dead_server_lets_other_tasks_run,
     the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order,
 ];
 
@@ -128,4 +129,32 @@ fn the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order(bed: &
         seen.gate.send_replace(true);
         client.caller().block_on(later).unwrap();
     }
+}
+
+fn a_loop_of_calls_to_a_dead_server_lets_other_tasks_run(bed: &Bed) {
+    let server = bed.serve(Arc::<Store>::default().server());
+    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    let channel = client.caller();
+    channel.block_on(server.shutdown(Duration::ZERO));
+    drop(server);
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let client = client.clone();
+    let looping = runtime.spawn(async move {
+        // The first error waits for the attempt to connect, and the others do not.
+        for _ in 0..5 {
+            let other = tokio::spawn(async {});
+            client.echo(write(0)).await.unwrap_err();
+            assert!(other.is_finished(), "a call has not yielded");
+
+            let other = tokio::spawn(async {});
+            client.list(write(0)).await.map(drop).unwrap_err();
+            assert!(other.is_finished(), "a stream has not yielded");
+
+            let other = tokio::spawn(async {});
+            client.caller().connected().await.unwrap_err();
+            assert!(other.is_finished(), "`connected` has not yielded");
+        }
+    });
+    runtime.block_on(looping).unwrap();
 }

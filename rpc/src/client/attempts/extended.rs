@@ -9,6 +9,7 @@ use crate::client::connection::{Conn, NotSent};
 use crate::client::ending::CallEnd;
 use crate::client::idle_timer::IdleTimer;
 use crate::client::subchannels::Search;
+use crate::client::yielding::YieldOnce;
 use crate::mux::Owner;
 use crate::streaming::StreamConfig;
 use crate::testing::PausedTimer;
@@ -68,6 +69,8 @@ pub(super) struct Extended {
     pub(super) is_due: bool,
     /// The result of a call that has ended while it was [shared](super::waiting), or before its first poll.
     pub(super) ended: Option<Result<Decoded, Status>>,
+    /// Delays an error for which the call may not have waited.
+    pub(super) before_error: YieldOnce,
     /// Why the last attempt failed.
     pub(super) failure: Option<Status>,
     /// An attempt that has ended may have reached a handler.

@@ -14,6 +14,7 @@ use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
 use crate::client::subchannel::{Found, GONE, Picked};
 use crate::client::subchannels::Search;
+use crate::client::yielding::YieldOnce;
 use crate::{Code, Deadline, Status, nested};
 
 /// The connection that an earlier call of this thread has picked, perhaps for another channel. It does not keep that open.
@@ -118,7 +119,12 @@ impl ChannelInner {
 
     /// Waits until any connection is open, or none can be opened. With `for_stream`, it is one that no faster one will replace.
     pub(crate) async fn open(self: &Arc<Self>, deadline: Deadline, for_stream: bool) -> Result<(), Status> {
-        self.wait(deadline, |waiter| self.poll_open(waiter, for_stream)).await
+        let result = self.wait(deadline, |waiter| self.poll_open(waiter, for_stream)).await;
+        if result.is_err() {
+            let mut before_error = YieldOnce::default();
+            std::future::poll_fn(|cx| before_error.poll(cx)).await;
+        }
+        result
     }
 
     fn poll_open(self: &Arc<Self>, waiter: u64, for_stream: bool) -> Poll<Result<(), Status>> {
