@@ -35,6 +35,7 @@ mod renewal;
 mod retry;
 mod send_queue;
 mod side;
+mod stall;
 mod stats;
 mod stream_attempt;
 pub(crate) mod stream_caller;

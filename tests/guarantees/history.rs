@@ -103,7 +103,30 @@ impl History {
     /// Returns true if one of the exceptions to the order applies to a request that was under way in this time.
     fn may_be_passed(&self, during: &Range<Duration>, settings: &Settings) -> bool {
         let has_left_silent_server = settings.outage_timeout.is_none() && self.has(Harm::Silence, during);
-        settings.is_concurrent || has_left_silent_server || (!settings.has_handshake && self.has(Harm::Token, during))
+        settings.is_concurrent
+            || (has_left_silent_server && (settings.has_handshake || self.has_token_and_timeout(during)))
+    }
+
+    /// Returns true if the channel has got a new token in this time, and a call has timed out before its end.
+    fn has_token_and_timeout(&self, during: &Range<Duration>) -> bool {
+        let is_late = |call: &Call| matches!(&call.end, Some(Err(status)) if status.code() == Code::ERPCTIMEDOUT);
+        self.has(Harm::Token, during) && self.calls.iter().any(|call| is_late(call) && call.during.end <= during.end)
+    }
+
+    /// Returns true if a new token may have found `call` on a `tcp://` connection whose server had not answered yet.
+    fn may_look_like_brpc(&self, call: &Call, settings: &Settings) -> bool {
+        // An earlier success rules that out, if nothing but this token has made the channel reconnect since.
+        let shows_ucrpc = |earlier: &Call| {
+            let between = earlier.during.start..call.during.start;
+            let has_succeeded = matches!(earlier.end, Some(Ok(()))) && earlier.during.end <= call.during.start;
+            let since = earlier.during.start..call.during.end;
+            has_succeeded
+                && !self.has(Harm::Token, &between)
+                && !self.may_break(&since)
+                && !self.has(Harm::Stop, &since)
+        };
+        let is_known = settings.has_handshake || (settings.max_age.is_none() && self.calls.iter().any(shows_ucrpc));
+        !is_known && self.has(Harm::Token, &call.during)
     }
 
     pub(crate) fn check(&self, settings: &Settings) {
@@ -168,7 +191,9 @@ impl History {
         let mut latest = 0;
         for Run { call: number, ready } in self.runs.iter().filter(keeps_order) {
             let call = &self.calls[*number];
-            let is_in_order = latest <= *number || self.may_be_passed(&call.during, settings);
+            let is_in_order = latest <= *number
+                || self.may_be_passed(&call.during, settings)
+                || self.may_look_like_brpc(call, settings);
             assert!(is_in_order, "guarantee 3: call {latest} has passed call {number}, {call:?}");
             latest = latest.max(*number);
 

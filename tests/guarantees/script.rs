@@ -377,12 +377,11 @@ impl Script {
     async fn recover(self: &Rc<Self>) {
         let settings = &self.world.settings;
         let is_stalled = self.world.network.borrow().has_stalled();
-        // A new token frees a channel from a stalled connection, unless it waits through outages. On `auto://`, that takes heartbeats,
-        // which a connection lacks if its handshake was reset.
-        let may_lack_heartbeats =
-            settings.has_handshake && self.world.witness.history().has(Harm::Break, &(Duration::ZERO..FOR_EVER));
-        if is_stalled && settings.outage_timeout.is_none() && !may_lack_heartbeats {
+        // A new token frees a channel from a stalled connection, unless it waits through outages. Without heartbeats, a call has to time
+        // out too.
+        if is_stalled && settings.outage_timeout.is_none() {
             self.renew_token(Duration::ZERO);
+            _ = self.client.echo(EchoRequest::default()).await;
         } else if is_stalled {
             self.world.network.borrow_mut().cut_stalled();
         }

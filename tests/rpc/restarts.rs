@@ -15,6 +15,7 @@ use crate::bed::{Bed, Case, cases};
 pub const CASES: &[Case] = cases![
     a_rolling_restart_under_pipelined_writes_fails_no_call,
     a_refused_write_does_not_run_behind_a_later_one,
+    a_write_with_a_new_token_does_not_pass_earlier_ones,
     a_loop_of_calls_to_a_dead_server_lets_other_tasks_run,
     the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order,
 ];
@@ -113,6 +114,27 @@ fn a_refused_write_does_not_run_behind_a_later_one(bed: &Bed) {
     assert!(status.code() == Code::ELOGOFF && status.did_not_run(), "{status}");
     channel.block_on(join_all([slow, second])).into_iter().for_each(|result| drop(result.unwrap()));
     assert_eq!(*store.writes.lock().unwrap(), [0, 2]);
+}
+
+fn a_write_with_a_new_token_does_not_pass_earlier_ones(bed: &Bed) {
+    const LAST: u32 = 500;
+    let store = Arc::<Store>::default();
+    let server = bed.serve(store.server());
+    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    let channel = client.caller();
+    channel.block_on(channel.connected()).unwrap();
+    // Without a handshake, only an answer shows that the server is ucrpc.
+    client.echo(write(0)).blocking().unwrap();
+
+    let brake = store.brake.lock().unwrap();
+    let mut calls = Vec::from_iter((1..LAST).map(|number| client.echo(write(number)).into_future()));
+    store.wait_for(1);
+    channel.set_credentials("new");
+    calls.push(client.echo(write(LAST)).into_future());
+    drop(brake);
+
+    channel.block_on(join_all(calls)).into_iter().for_each(|result| drop(result.unwrap()));
+    assert_eq!(*store.writes.lock().unwrap(), Vec::from_iter(0..=LAST));
 }
 
 fn the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order(bed: &Bed) {

@@ -100,6 +100,7 @@ const CASES: &[Case] = &[
     case!(revocation::only_a_valid_token_of_the_same_identity_renews_a_stream, &[Network::Unix], 1),
     case!(revocation::a_renewal_that_arrives_in_the_grace_period_saves_a_stream, DIRECT, 1),
     case!(revocation::a_programs_own_identities_are_renewed_only_with_its_comparison, &[Network::Unix], 1),
+    case!(revocation::a_new_token_leaves_a_silent_connection_only_after_a_timeout, &[Network::Unix], 1),
     case!(revocation::a_token_that_works_once_needs_no_recheck, DIRECT, 1),
 ];
 

@@ -202,3 +202,33 @@ pub(crate) fn a_programs_own_identities_are_renewed_only_with_its_comparison(wor
         world.join(stopping);
     }
 }
+
+/// Without heartbeats, a paused server looks like a stalled connection.
+pub(crate) fn a_new_token_leaves_a_silent_connection_only_after_a_timeout(world: &mut World) {
+    const SILENCE: Duration = Duration::from_secs(3);
+    world.configure = checking;
+    world.add_server(Pace::Awaits);
+    for (pause, has_timeout, leaves) in
+        [(10 * SILENCE, false, false), (SILENCE / 2, true, false), (2 * SILENCE, true, true)]
+    {
+        let client = world.client(|channel| channel.credentials(token(0)).timeout(None));
+        world.block_on(client.echo(request(0, ms(0)))).0.unwrap();
+        // A timeout before the server's last frame says nothing about the later silence.
+        world.block_on(client.echo(request(1, ms(500))).timeout(ms(100))).0.unwrap_err();
+        world.block_on(client.echo(request(2, ms(0)))).0.unwrap();
+
+        world.nodes[0].paused_until = clock::now() + pause;
+        let earlier = world.spawn(client.echo(request(3, ms(0))).into_future());
+        client.caller().set_credentials(token(1));
+        if has_timeout {
+            world.block_on(client.echo(request(4, ms(0))).timeout(ms(100))).0.unwrap_err();
+        }
+        let later = world.spawn(client.echo(request(5, ms(0))).into_future());
+        world.run_for(pause - ms(200));
+        // Only the calls that have left on the new connection count.
+        assert_eq!(client.caller().stats().in_flight, u64::from(leaves), "{pause:?}");
+        for call in [earlier, later] {
+            world.join(call).0.unwrap();
+        }
+    }
+}

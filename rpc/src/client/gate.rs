@@ -44,8 +44,9 @@ impl Conn {
             has_byte_streams,
             has_senders: true,
             has_waiting_call: queue.is_pooled || !queue.is_empty(),
-            has_handshake: self.is_interim || self.sender.info().is_some_and(|info| info.framing.is_none()),
+            is_ucrpc: self.is_interim || self.is_ucrpc.load(Ordering::Relaxed),
             is_silent: peer(&self.sender).is_paused(),
+            seems_stalled: calls.stall.is_likely(self.sender.stats().frames_received),
             has_outage_timeout: calls.outage.covers_calls(),
         }
     }
@@ -115,6 +116,22 @@ impl Conn {
         if step != Step::Wait {
             self.streams.wake_task();
             self.subchannel.on_gate_step(self, step);
+        }
+    }
+
+    /// Notes that a call has timed out on this connection, or while it waited for it.
+    pub(super) fn suspect_stall(&self) {
+        let has_heartbeats = self.sender.info().is_some_and(|info| info.framing.is_none());
+        if has_heartbeats || !self.is_only {
+            return;
+        }
+
+        let mut calls = self.calls();
+        calls.stall.on_timeout(self.sender.stats().frames_received);
+        let is_fenced = calls.gate.is_fenced();
+        drop(calls);
+        if is_fenced {
+            self.streams.wake_task();
         }
     }
 

@@ -16,6 +16,7 @@ use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
 use super::send_queue::SendQueue;
+use super::stall::Stall;
 use crate::moves::fill;
 use crate::{Code, Status};
 
@@ -84,6 +85,7 @@ pub(super) struct CallTable {
     /// The ids of the open byte streams, and of some that have ended.
     pub(super) byte_streams: Vec<i64>,
     pub(super) renewal: Renewal,
+    pub(super) stall: Stall,
     /// The attempts that `entered` no longer counts.
     renumbered: u64,
 }

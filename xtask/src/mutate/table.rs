@@ -115,6 +115,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: SEQUENCES,
     },
     Mutation {
+        name: "no-fence-on-tcp",
+        file: "rpc/src/client/gate.rs",
+        from: "self.is_interim || self.is_ucrpc.load(Ordering::Relaxed)",
+        to: "self.is_interim || self.sender.info().is_some_and(|info| info.framing.is_none())",
+        test: GUARANTEES,
+    },
+    Mutation {
         name: "ignored-fence",
         file: "transport/proto/src/channel/gate.rs",
         from: "Phase::Spare | Phase::Answered)",

@@ -33,6 +33,7 @@ impl ChannelInner {
     /// A call has timed out on `conn`. The first timeout of a pause starts the search for another process.
     #[cold]
     pub(crate) fn note_timeout(self: &Arc<Self>, conn: &Arc<Conn>) {
+        conn.suspect_stall();
         let changes = conn.pause_changes.load(Ordering::Relaxed);
         let is_paused = changes % 2 == 1;
         let waits_anyway = self.outage_timeout.is_some_and(|timeout| !timeout.is_zero());

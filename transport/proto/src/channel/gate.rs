@@ -38,10 +38,12 @@ pub struct Facts {
     pub has_senders: bool,
     /// A call waits in the channel's queue.
     pub has_waiting_call: bool,
-    /// A handshake, or the question that replaces a failed one, has shown that the server is ucrpc.
-    pub has_handshake: bool,
+    /// A handshake or a response has shown that the server is ucrpc.
+    pub is_ucrpc: bool,
     /// The server is paused or cut off.
     pub is_silent: bool,
+    /// The connection has no heartbeats, a call has timed out since its last frame, and the fence has waited in vain for a while.
+    pub seems_stalled: bool,
     pub has_outage_timeout: bool,
 }
 
@@ -100,6 +102,11 @@ impl Gate {
         Phase::Open < self.phase && self.phase < Phase::Passed
     }
 
+    /// Returns true if the fence has left, and later calls wait for its answer.
+    pub fn is_fenced(&self) -> bool {
+        self.phase == Phase::Fenced
+    }
+
     pub fn has_passed(&self) -> bool {
         self.phase == Phase::Passed
     }
@@ -154,8 +161,10 @@ impl Gate {
             _ if self.phase == Phase::Leaving => false,
             _ if !facts.may_arrive || !facts.is_ordered => true,
             Change::Redial => true,
-            // The server may be brpc, which answers no fence, and no heartbeat would reveal a stalled connection.
-            Change::Credentials if !facts.has_handshake => true,
+            // The server may be brpc, which answers no fence.
+            Change::Credentials if !facts.is_ucrpc => true,
+            // Without heartbeats, new credentials are a program's only way to leave a stalled connection.
+            Change::Credentials if facts.seems_stalled => !facts.has_outage_timeout,
             Change::Credentials | Change::GoAway => facts.is_silent && !facts.has_outage_timeout,
             Change::Faster => false,
         }

@@ -31,9 +31,10 @@ fn explore(settings: Settings) {
 #[test]
 fn no_sequence_of_events_breaks_the_order_or_holds_a_call_for_ever() {
     for has_outage_timeout in [false, true] {
-        explore(Settings { has_outage_timeout, has_handshake: true });
+        explore(Settings { has_outage_timeout, has_heartbeats: true, is_ucrpc: true });
+        explore(Settings { has_outage_timeout, has_heartbeats: false, is_ucrpc: true });
     }
-    explore(Settings { has_outage_timeout: false, has_handshake: false });
+    explore(Settings { has_outage_timeout: false, has_heartbeats: false, is_ucrpc: false });
 }
 
 const BUSY: Facts = Facts {
@@ -42,8 +43,9 @@ const BUSY: Facts = Facts {
     has_byte_streams: false,
     has_senders: false,
     has_waiting_call: true,
-    has_handshake: true,
+    is_ucrpc: true,
     is_silent: false,
+    seems_stalled: false,
     has_outage_timeout: false,
 };
 
@@ -69,7 +71,15 @@ fn calls_do_not_wait_for_an_idle_connection_nor_after_a_forced_change_for_a_sile
         assert_eq!(first_step(change, Facts { may_arrive: false, ..BUSY }), Step::Pass);
         assert_eq!(first_step(change, silent), Step::Pass);
     }
-    assert_eq!(first_step(Change::Credentials, Facts { has_handshake: false, ..BUSY }), Step::Pass);
+    assert_eq!(first_step(Change::Credentials, Facts { is_ucrpc: false, ..BUSY }), Step::Pass);
+}
+
+#[test]
+fn only_new_credentials_leave_a_connection_that_seems_stalled() {
+    let stalled = Facts { seems_stalled: true, ..BUSY };
+    assert_eq!(first_step(Change::Credentials, stalled), Step::Pass);
+    assert_eq!(first_step(Change::Credentials, Facts { has_outage_timeout: true, ..stalled }), Step::SendFence);
+    assert_eq!(first_step(Change::GoAway, stalled), Step::SendFence);
 }
 
 const IDLE: Traffic = Traffic { has_calls: false, has_streams: false, has_byte_streams: false, is_ordered: true };

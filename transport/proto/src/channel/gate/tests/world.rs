@@ -13,7 +13,8 @@ const NUMBERS: Number = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Settings {
     pub(super) has_outage_timeout: bool,
-    pub(super) has_handshake: bool,
+    pub(super) has_heartbeats: bool,
+    pub(super) is_ucrpc: bool,
 }
 
 /// What happens to the current connection, or to the path below it.
@@ -25,6 +26,8 @@ pub(super) enum Fault {
     Paused,
     /// The server is paused, a call has timed out, and another process answers.
     Superseded,
+    /// A connection without heartbeats carries nothing, and a call has timed out.
+    Stalled,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -123,7 +126,7 @@ impl Conn {
     }
 
     fn is_silent(&self) -> bool {
-        self.fault.is_some_and(|fault| fault != Fault::Stuck)
+        self.fault.is_some_and(|fault| !matches!(fault, Fault::Stuck | Fault::Stalled))
     }
 
     fn send(&mut self, number: Number) -> Result<(), String> {
@@ -151,11 +154,11 @@ impl World {
         }
         match self.conn.fault {
             Some(_) => events.push(Recover),
-            None if self.settings.has_handshake => {
+            None if self.settings.has_heartbeats => {
                 let faults = [Fault::SilentHost, Fault::SilentPath, Fault::Stuck, Fault::Paused, Fault::Superseded];
                 events.extend(faults.map(Fail).into_iter().chain([Deliver]));
             }
-            None => events.push(Deliver),
+            None => events.extend([Fail(Fault::Stalled), Deliver]),
         }
         events
     }
@@ -235,8 +238,9 @@ impl World {
             has_byte_streams: conn.has_byte_stream,
             has_senders: conn.admitted.is_some(),
             has_waiting_call: !self.queue.is_empty(),
-            has_handshake: self.settings.has_handshake,
+            is_ucrpc: self.settings.is_ucrpc,
             is_silent: conn.is_silent(),
+            seems_stalled: conn.fault == Some(Fault::Stalled) && conn.gate.is_fenced(),
             has_outage_timeout: self.settings.has_outage_timeout,
         }
     }
@@ -296,7 +300,7 @@ impl World {
             Some(Fault::SilentPath) => Some(Trouble::Silent(Cause::Path)),
             Some(Fault::Stuck) => Some(Trouble::Stuck { are_repeatable: conn.admitted.is_none(), can_leave: true }),
             Some(Fault::Superseded) => Some(Trouble::Superseded),
-            Some(Fault::Paused) | None => None,
+            Some(Fault::Paused | Fault::Stalled) | None => None,
         };
         let is_under_way = |it: &Frame| matches!(it, Frame::Request(..) | Frame::Message(_));
         match trouble.map_or(Verdict::Wait, |trouble| conn.rules.judge(trouble, traffic)) {
@@ -334,10 +338,11 @@ impl World {
         let leaves_silence = match conn.fault {
             _ if (conn.has_got_go_away || conn.has_old_token) && conn.is_silent() => true,
             Some(Fault::SilentHost) => true,
+            Some(Fault::Stalled) => conn.has_old_token,
             Some(Fault::Superseded) => !conn.has_byte_stream,
             _ => false,
         };
-        let is_unheeded = conn.has_old_token && !self.settings.has_handshake;
+        let is_unheeded = conn.has_old_token && !self.settings.is_ucrpc;
         !conn.is_leaving && (is_unheeded || leaves_silence && !self.settings.has_outage_timeout)
     }
 }
