@@ -1,4 +1,6 @@
 //! Today's tool and the last release's, each as the other's server. `cargo xtask test released` builds that one.
+//!
+//! The tools serve no typed streams, so two builds of `tests/released/typed_streams.rs` do.
 
 mod util;
 
@@ -9,10 +11,12 @@ use std::{
 
 use testkit::certs;
 
-use util::{Server, finish, json, number, stderr, ucrpc_at};
+use util::{Server, finish, json, lines, number, stderr, ucrpc_at};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_ucrpc");
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/released/ucrpc");
+const RELEASED_STREAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/released/typed_streams");
+const TODAYS_STREAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/released/typed_streams_today");
 
 const MODES: [&str; 6] = ["echo", "attachment", "oneway", "stream", "pingpong", "send"];
 
@@ -75,6 +79,16 @@ impl Path<'_> {
     }
 }
 
+/// Lets each build use the other's typed streams of all three kinds, over the `transport` that a channel reports.
+fn check_typed_streams(listen: &str, transport: &str, variables: &[(&str, &str)]) {
+    let path = Path { variables, ..Path::default() };
+    for (server, client) in [(RELEASED_STREAMS, TODAYS_STREAMS), (TODAYS_STREAMS, RELEASED_STREAMS)] {
+        println!("server {server}, client {client}");
+        let server = Server::start_command(path.command(server, &["serve", listen]));
+        assert_eq!(lines(&run(&mut path.command(client, &["call", &server.address]))), [transport]);
+    }
+}
+
 fn run(command: &mut Command) -> Output {
     finish(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"))
 }
@@ -124,6 +138,19 @@ fn the_tools_call_each_other_over_rdma() {
     Path { listen: "ucx://127.0.0.1:0", transport: "ucx (rc", variables, ..Path::default() }.check(&MODES);
     // The agents connect through auto:// without shared memory, and the check fails if they get TCP.
     check_a_cluster(&[]);
+}
+
+#[test]
+#[ignore = "needs the released tool: cargo xtask test released"]
+fn typed_streams_work_in_both_directions() {
+    check_typed_streams("tcp://127.0.0.1:0", "tcp", &[]);
+    check_typed_streams("auto://127.0.0.1:0", "shared memory", &[]);
+}
+
+#[test]
+#[ignore = "needs the released tool and a card: cargo xtask test released"]
+fn typed_streams_work_in_both_directions_over_rdma() {
+    check_typed_streams("ucx://127.0.0.1:0", "ucx", &[("UCX_TLS", "rc,ud")]);
 }
 
 #[test]

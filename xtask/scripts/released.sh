@@ -1,6 +1,7 @@
 #!/bin/sh
 # Keeps the promise that the last release's documented programs still work. They come from git, so the tree has no copy of them.
-# released.sh build: builds the release's tool as target/released/ucrpc, and its Rust programs against today's crates.
+# released.sh build: builds the release's tool as target/released/ucrpc, and its Rust programs against today's crates. It builds
+#   tests/released/typed_streams.rs against both, next to that tool.
 # released.sh rust: runs the release's examples and the Rust blocks of its manual, with the tests that it had for them.
 # released.sh python: runs the Python blocks of its manual and its example for grpcio, after `python.sh build`.
 # released.sh torch: runs its example with torch, after `python.sh torch`.
@@ -25,8 +26,13 @@ unpack() { # FOLDER [PATH...]
 
 build_tool() {
     unpack "$work/source"
+    # The tool serves no typed streams. A second program in its package does, and needs no other build of any dependency.
+    mkdir -p "$work/source/cli/src/bin"
+    cp tests/released/typed_streams.rs "$work/source/cli/src/bin"
+    cp "$work/source/examples/proto/words.proto" "$work/source/cli/proto"
+    sed -i 's|"proto/perf.proto"|&, "proto/words.proto"|' "$work/source/cli/build.rs"
     (cd "$work/source" && cargo build --quiet --locked -p ucrpc-cli)
-    cp -f "$CARGO_TARGET_DIR/debug/ucrpc" "$work/ucrpc"
+    cp -f "$CARGO_TARGET_DIR/debug/ucrpc" "$CARGO_TARGET_DIR/debug/typed_streams" "$work"
 }
 
 section() { # NAME MANIFEST
@@ -38,6 +44,7 @@ write_manifests() {
     git show "$release:Cargo.toml" >"$work/manifest"
     {
         printf '[package]\nname = "released"\nedition = "2024"\n\n[workspace]\nmembers = ["tests/manual"]\n\n'
+        printf '[[example]]\nname = "typed_streams"\npath = "tests/released/typed_streams.rs"\n\n'
         printf '[dependencies]\nucrpc.workspace = true\n\n'
         for name in build-dependencies dev-dependencies; do section $name "$work/manifest"; done
         for name in workspace.package workspace.dependencies workspace.lints.rust; do section $name Cargo.toml; done
@@ -71,6 +78,7 @@ build)
     upgrade
     cd "$programs"
     cargo test --quiet --workspace --no-run
+    cp -f "$CARGO_TARGET_DIR/debug/examples/typed_streams" "$work/typed_streams_today"
     ;;
 rust)
     cd "$programs"
