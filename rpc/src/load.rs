@@ -42,6 +42,9 @@ pub(crate) struct HandlerLoad {
 }
 
 impl HandlerLoad {
+    /// More messages than any poll handles.
+    pub(crate) const RELAYED: u32 = 1 << 31;
+
     const fn new() -> Self {
         Self {
             busy_at: Cell::new(None),
@@ -130,7 +133,13 @@ impl HandlerLoad {
         self.messages.set(self.messages.get().wrapping_add(1));
     }
 
-    /// How many messages streams have yielded since the last call.
+    /// Says that the current poll belongs to a relay's stream, and so must not move its method to the pool.
+    #[inline]
+    pub(crate) fn note_relayed_stream(&self) {
+        self.messages.set(Self::RELAYED);
+    }
+
+    /// How many messages streams have yielded since the last call. It is at least [`Self::RELAYED`] after a poll of a relay's stream.
     #[inline]
     pub(crate) fn take_messages(&self) -> u32 {
         self.messages.take()

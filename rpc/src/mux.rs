@@ -3,7 +3,7 @@
 //!
 //! The `framer` cuts frames and `parts` decodes them, and all leave in order through the `outbox`. `core` has a connection's table of
 //! streams, and the `state` of each. `calls` and `host` open streams, `writing` and `receiving` move their messages, and `window` and
-//! `credit` limit how many are under way. `closing` keeps a connection open for the last ones.
+//! `credit` limit how many are under way. `closing` keeps a connection open for the last ones, and `forwarding` is a relay's short cut.
 
 mod abandoned;
 mod backpressure;
@@ -13,6 +13,7 @@ mod closing;
 mod core;
 pub(crate) mod credit;
 mod flow;
+mod forwarding;
 mod framer;
 mod host;
 mod outage;
@@ -34,6 +35,7 @@ pub use self::batches::BatchControl;
 pub(crate) use self::calls::Offered;
 pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, Streams};
 pub(crate) use self::flow::{Produced, UnsentBytes};
+pub(crate) use self::forwarding::Forwarded;
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, NEEDS_STREAM, Opening, StreamHost};
 pub(crate) use self::outbox::Outbox;

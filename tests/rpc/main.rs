@@ -69,7 +69,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (EVERYWHERE, |_| true),
     // `tcp` has brpc's frames and `shm` has ucrpc's own. The other backends add nothing to that.
     (&[around::TIMERS, streaming::TIMERS, windows::GENERATED], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
-    (&[files::SHARES], |at| ["tcp", "shm"].contains(&at.name)),
+    (&[files::SHARES, relay::forwarding::DIRECT], |at| ["tcp", "shm"].contains(&at.name)),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
     (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, relay::http::CASES, loans::OVER_TLS], |at| {
         at.name == "tcp"
@@ -104,6 +104,7 @@ const EVERYWHERE: &[&[Case]] = &[
     raw::CASES,
     relay::CASES,
     relay::byte_streams::CASES,
+    relay::forwarding::CASES,
     relay::servers::CASES,
     loans::CASES,
     embedded::CASES,

@@ -1,6 +1,7 @@
 //! Calls and typed streams through a relay.
 
 pub mod byte_streams;
+pub mod forwarding;
 pub mod http;
 pub mod servers;
 mod worker;
@@ -18,7 +19,7 @@ use ucrpc::raw::service::{MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc::raw::wire::StreamKind;
 use ucrpc::{CallContext, Channel, Code, GrpcCode, Relay, RetryOn, RetryPolicy, Server, Service, Status, Streaming};
 
-use self::worker::{BLOCK, Scene, call, raw};
+use self::worker::{Scene, call, raw};
 use crate::bed::{Bed, Case, cases};
 use crate::raw::{Plain, check_streams};
 
@@ -133,21 +134,28 @@ fn a_relay_hides_a_lost_worker_and_repeats_nothing(bed: &Bed) {
 }
 
 fn a_slow_reader_behind_a_relay_holds_back_only_its_worker(bed: &Bed) {
+    // Messages of the second length bypass the relay's task until the window is full.
+    for len in [64 << 10, 6000] {
+        check_slow_reader(bed, len);
+    }
+}
+
+fn check_slow_reader(bed: &Bed, len: usize) {
     const WINDOW: usize = 2 << 20;
     let Scene { channel, seen, .. } = &Scene::new(bed);
-    let mut unread = call::<_, Messages>(channel, "Flood", raw("")).blocking().unwrap();
+    let mut unread = call::<_, Messages>(channel, "Flood", RawMessage(bytes_of(0, len))).blocking().unwrap();
     // A reader reports what it has taken in steps, so the worker may stop short of two whole windows.
-    eventually("the first window fills", || seen.blocks.load(SeqCst) > WINDOW / BLOCK + 2);
+    eventually("the first window fills", || seen.blocks.load(SeqCst) > WINDOW / len + 2);
 
-    let requests = Streaming::iter((0..200).map(|seed| Ok(RawMessage(bytes_of(seed, BLOCK)))));
+    let requests = Streaming::iter((0..200).map(move |seed| Ok(RawMessage(bytes_of(seed, len)))));
     let other = call::<_, Messages>(channel, "Chat", requests).blocking().unwrap();
     assert_eq!(channel.block_on(other.try_collect::<Vec<_>>()).unwrap().len(), 200);
     // Each of the two writers has one more message that waits, and may exceed its window by one.
     let produced = seen.blocks.load(SeqCst);
-    assert!(produced <= 2 * (WINDOW / BLOCK + 2), "{produced} blocks");
+    assert!(produced <= 2 * (WINDOW / len + 2), "{produced} blocks");
 
     for seed in 0..2 * produced {
-        assert!(unread.blocking_next().unwrap().unwrap().0 == bytes_of(seed, BLOCK));
+        assert!(unread.blocking_next().unwrap().unwrap().0 == bytes_of(seed, len));
     }
 }
 

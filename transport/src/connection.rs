@@ -9,6 +9,7 @@ mod observer;
 pub(crate) mod peer;
 mod portable;
 mod receiver;
+pub(crate) mod write_batch;
 
 pub use connecting::Connecting;
 pub use observer::{HeldBytes, Observer};

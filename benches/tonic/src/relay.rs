@@ -19,6 +19,7 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::transport::{Channel, server::TcpIncoming};
 use tonic::tunnel::upstream::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
+use ucrpc::cluster::{Balance, Hash};
 
 use self::proto::{Batches, Data, rewritten, source_client::SourceClient, source_server};
 use self::service::Service;
@@ -94,7 +95,10 @@ async fn serve(side: Side, worker: Option<&str>) -> Result<()> {
             let on = ucrpc::Dispatcher::spawn(ucrpc::DispatcherConfig::default())?;
             server.on(&on).fallback(ucrpc::Relay::new(ucrpc::Channel::builder(worker).on(&on).connect().await?))
         }
-        Some(worker) => server.concurrent(true).fallback(ucrpc::Relay::new(ucrpc::Channel::connect(worker).await?)),
+        Some(worker) => {
+            let workers = ucrpc::Channel::builder(worker).balance(Balance::Ring(Hash::Murmur3)).connect_lazy()?;
+            server.concurrent(true).fallback(ucrpc::Relay::new(workers).route_by("session"))
+        }
     };
     let server =
         server.listen(if side == Side::RelayShm { "auto://127.0.0.1:0" } else { "tcp://127.0.0.1:0" }).start()?;
@@ -149,15 +153,22 @@ impl Drop for Process {
     }
 }
 
-/// The gateway's CPU time for each token, in microseconds.
-fn measure(side: Side, runtime: &Runtime) -> Result<f64> {
+/// What the gateway has used for each token.
+struct Cost {
+    micros: f64,
+    /// How often one of its threads was put on a CPU.
+    wake_ups: f64,
+}
+
+fn measure(side: Side, runtime: &Runtime) -> Result<Cost> {
     let worker = Process::start(side, None)?;
     let gateway = Process::start(side, Some(&worker))?;
     let usage = || Usage::of(&gateway.child.id().to_string());
     let before = usage();
     let tokens = runtime.block_on(read_all(side, &gateway.address))?;
     assert_eq!(tokens, STREAMS * TOKENS.count, "tokens are missing");
-    Ok(usage().since(before).cpu.as_secs_f64() * 1e6 / tokens as f64)
+    let Usage { cpu, switches } = usage().since(before);
+    Ok(Cost { micros: cpu.as_secs_f64() * 1e6 / tokens as f64, wake_ups: switches as f64 / tokens as f64 })
 }
 
 fn median(mut values: Vec<f64>) -> f64 {
@@ -181,12 +192,14 @@ fn main() -> Result<ExitCode> {
         rounds.push(Side::ALL.into_iter().map(|side| measure(side, &runtime)).collect::<Result<Vec<_>>>()?);
     }
 
-    println!("medians of {} rounds\n{:<20}CPU us for a token   ratio", rounds.len(), "gateway");
+    println!("medians of {} rounds\n{:<20}CPU us for a token   ratio   wake-ups for a token", rounds.len(), "gateway");
     let mut is_met = true;
     for (at, side) in Side::ALL.into_iter().enumerate() {
-        let cpu = median(rounds.iter().map(|round| round[at]).collect());
-        let ratio = median(rounds.iter().map(|round| round[at] / round[0].min(round[1])).collect());
-        println!("{:<20}{:>18}{ratio:>8.2}", format!("{side:?}"), number(cpu));
+        let cpu = median(rounds.iter().map(|round| round[at].micros).collect());
+        let wake_ups = median(rounds.iter().map(|round| round[at].wake_ups).collect());
+        let ratio =
+            median(rounds.iter().map(|round| round[at].micros / round[0].micros.min(round[1].micros)).collect());
+        println!("{:<20}{:>18}{ratio:>8.2}{wake_ups:>23.3}", format!("{side:?}"), number(cpu));
         is_met &= side != Side::RelayTcp || ratio <= 0.5;
     }
     Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })

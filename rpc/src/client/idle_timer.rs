@@ -43,6 +43,18 @@ impl IdleTimer {
         self.wait = None;
     }
 
+    /// Lets the current wait begin again at `at`, when a message has bypassed the reader. An earlier time has no effect.
+    pub(super) fn restart(&mut self, at: Instant) {
+        if let Some((Some(until), _)) = &mut self.wait {
+            *until = at.checked_add(self.timeout).map_or(*until, |later| later.max(*until));
+        }
+    }
+
+    /// Returns true if the timer also follows the paused clock of a test, which [`Self::restart`] cannot read.
+    pub(super) fn is_paused(&self) -> bool {
+        self.paused.strong_count() > 0
+    }
+
     /// Ready with the stream's error when the wait has lasted too long. Call this whenever the reader finds no message.
     pub fn poll(&mut self, dispatcher: &Dispatcher, cx: &mut Context<'_>) -> Poll<Status> {
         let (until, paused) = self.wait.get_or_insert_with(|| {

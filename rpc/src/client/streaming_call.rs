@@ -142,6 +142,14 @@ impl Opened {
         self.writer.stream()
     }
 
+    /// Lets replies bypass their reader, which writes each of them to `target` unchanged.
+    pub(super) fn forward_to(&self, target: &Arc<StreamCore>) {
+        let idle = self.replies.idle.as_ref();
+        if !idle.is_some_and(IdleTimer::is_paused) {
+            self.stream().forward_to(target, idle.is_some());
+        }
+    }
+
     /// Continues a call in which the server streams.
     pub(crate) fn receive<T: Message + Default + 'static>(self) -> Streaming<T> {
         drop(self.writer);
@@ -295,6 +303,7 @@ impl Replies {
     fn poll_idle(&mut self, end: &mut CallEnd, cx: &mut Context<'_>) -> Poll<Status> {
         end.note_wait();
         let (Some(idle), stream) = (&mut self.idle, self.reader.stream()) else { return Poll::Pending };
+        stream.forwarded_at().into_iter().for_each(|at| idle.restart(at));
         let status = ready!(idle.poll(stream.dispatcher(), cx)).at(end.server());
         end.blame_server();
         stream.suspect_sides();

@@ -5,7 +5,7 @@
 //! answer, which could overtake it. Only a stream that has never sent a frame is [reset from outside](Streams::reset_for).
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
@@ -49,6 +49,13 @@ pub(crate) struct StreamCore {
     pub(crate) id: i64,
     /// On the client: the id of the call that opens the stream.
     pub(crate) call: i64,
+    pub(super) forwarding: OnceLock<Forwarding>,
+}
+
+/// Where a relay writes the messages of a stream: see [`super::forwarding`].
+pub(super) struct Forwarding {
+    pub(super) target: Weak<StreamCore>,
+    pub(super) is_timed: bool,
 }
 
 /// Breaks a stream when its last owner is dropped, unless it has ended. So the peer does not mistake the messages so far
@@ -295,14 +302,20 @@ impl StreamCore {
         shortage.inspect(|budget| budget.make_room());
     }
 
-    /// Sends the reports that new messages have made due, and wakes the reader.
+    /// Sends the reports that new messages have made due.
     #[inline]
-    fn after_arrival(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>) {
+    pub(super) fn report_arrival(self: &Arc<Self>, state: &mut StreamState) {
         state.windows.on_arrival();
         if let Some(feedback) = state.wire.poll_postponed_feedback() {
-            self.tell(&mut state, &feedback);
+            self.tell(state, &feedback);
         }
-        self.grant(&mut state);
+        self.grant(state);
+    }
+
+    /// Reports new messages, and wakes the reader.
+    #[inline]
+    fn after_arrival(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>) {
+        self.report_arrival(&mut state);
         let reader = state.reader.take();
         drop(state);
         reader.into_iter().for_each(Waker::wake);
@@ -373,6 +386,7 @@ pub(crate) struct Streams {
     pub(super) unanswered: AtomicUsize,
     /// A stream of bytes was closed towards a peer that does not answer.
     pub(super) has_unconfirmed: AtomicBool,
+    pub(super) has_forwarding: AtomicBool,
     open: Mutex<FxHashMap<i64, Arc<StreamCore>>>,
     abandoned: Mutex<Abandoned>,
     /// The length of `open`, for those that do not need its lock.
@@ -429,6 +443,7 @@ impl Streams {
             draining: AtomicUsize::new(0),
             unanswered: AtomicUsize::new(0),
             has_unconfirmed: AtomicBool::new(false),
+            has_forwarding: AtomicBool::new(false),
             open,
             abandoned: Mutex::default(),
             len,
@@ -532,8 +547,8 @@ impl Streams {
         self.link.iter().for_each(|link| link.configure(&mut config));
         let mut wire = peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config));
         wire.omit_source();
-        let state = StreamState::new(wire, peer.is_some(), outbox);
-        let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id, call });
+        let state = Mutex::new(StreamState::new(wire, peer.is_some(), outbox));
+        let stream = Arc::new(StreamCore { state, table: self.clone(), id, call, forwarding: OnceLock::new() });
         open.insert(id, stream.clone());
         self.len.store(open.len(), Ordering::Release);
         Ok(stream)

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker, ready};
 
-use ucrpc_transport::__private::{expect_answer_later, small};
+use ucrpc_transport::__private::{WriteBatch, expect_answer_later, small};
 
 use super::core::{StreamCore, Streams};
 use super::reading::Reading;
@@ -58,7 +58,7 @@ impl StreamCore {
 
     /// Counts messages that the application has taken, and tells the peer when that has made enough room.
     #[inline(always)]
-    fn consume(self: &Arc<Self>, state: &mut StreamState, Contents { messages, bytes }: Contents) {
+    pub(super) fn consume(self: &Arc<Self>, state: &mut StreamState, Contents { messages, bytes }: Contents) {
         state.wire.consume(bytes);
         state.grants.note_taken(messages);
         state.windows.on_consumed(bytes);
@@ -142,9 +142,32 @@ impl StreamCore {
         matches!(written, Poll::Ready(Ok(())))
     }
 
+    /// Adds a short message to `batch`, if the transport has exactly `earlier` messages of this stream, and the window has room for it.
+    pub(super) fn write_after(
+        self: &Arc<Self>,
+        earlier: u64,
+        message: &mut MessageBuf,
+        batch: &mut WriteBatch,
+    ) -> bool {
+        let state = &mut *self.lock();
+        if state.grants.written() != earlier || !state.outbox.is_empty() {
+            return false;
+        }
+        let Some(frame) = state.frame_short(&self.table, message) else { return false };
+        state.outbox.send_small_with(frame, |sender| batch.send_small(sender, frame));
+        self.after_small(state, true);
+        true
+    }
+
     #[inline]
     fn send_small(self: &Arc<Self>, state: &mut StreamState, frame: &[u8], more: bool) {
         state.outbox.send_small(frame, more);
+        self.after_small(state, more);
+    }
+
+    /// Reports the credit of a small frame, or else sends it from the outbox.
+    #[inline]
+    fn after_small(self: &Arc<Self>, state: &mut StreamState, more: bool) {
         if state.outbox.is_empty() {
             state.unreported.report();
         } else {

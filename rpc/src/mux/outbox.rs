@@ -114,8 +114,14 @@ impl Outbox {
     /// Copies a small frame straight to the transport if none waits before it. Otherwise it waits for the next flush.
     #[inline]
     pub(crate) fn send_small(&mut self, frame: &[u8], more: bool) {
+        self.send_small_with(frame, |sender| sender.send_small(frame, more));
+    }
+
+    /// Like [`Self::send_small`], but `copy` gives the frame to the transport, and returns whether that has taken it.
+    #[inline(always)]
+    pub(super) fn send_small_with(&mut self, frame: &[u8], copy: impl FnOnce(&Sender) -> bool) {
         let is_next = self.is_empty() && self.takes_main();
-        if !(is_next && self.sender.send_small(frame, more)) {
+        if !(is_next && copy(&self.sender)) {
             self.push(small::copy(frame).into());
         }
     }

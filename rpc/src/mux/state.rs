@@ -1,6 +1,7 @@
 //! The state that a stream's halves share with its connection. Each transition is logged at `trace`.
 
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -95,6 +96,8 @@ pub(crate) struct StreamState {
     pub(super) has_asked: bool,
     /// A task sends what waits in the outbox.
     pub(super) draining: bool,
+    /// When the last message was [forwarded](super::forwarding), if the stream has an idle timeout.
+    pub(super) forwarded_at: Option<Instant>,
     pub(crate) reader: Option<Waker>,
     pub(crate) writer: Option<Waker>,
 }
@@ -116,6 +119,7 @@ impl StreamState {
             outbox,
             has_asked: false,
             draining: false,
+            forwarded_at: None,
             reader: None,
             writer: None,
         }

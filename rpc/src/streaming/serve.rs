@@ -113,9 +113,14 @@ impl ServedStream {
         Ok(Self { carrier, interrupts, hold, deadline: context.deadline(), running: None })
     }
 
-    pub(crate) fn batches(&self) -> Option<BatchControl> {
+    /// `None` if another protocol than brpc's carries the call.
+    pub(crate) fn stream(&self) -> Option<&Arc<StreamCore>> {
         let Carrier::Brpc(stream) = &self.carrier else { return None };
-        BatchControl::of(stream.writer.stream())
+        Some(stream.writer.stream())
+    }
+
+    pub(crate) fn batches(&self) -> Option<BatchControl> {
+        BatchControl::of(self.stream()?)
     }
 
     /// The client's messages. The first call returns them, and the others none.
@@ -151,10 +156,7 @@ impl ServedStream {
             }),
         };
         let mut requests = requests.unwrap_or_else(|| Streaming::iter([]));
-        let stream = match &self.carrier {
-            Carrier::Brpc(stream) => Some(stream.writer.stream().clone()),
-            Carrier::Piped(_) => None,
-        };
+        let stream = self.stream().cloned();
         let deadline = self.deadline;
         let running = Arc::downgrade(self.running.get_or_insert_with(|| Arc::new(Running { deadline, stream })));
         requests.call = Some(Arc::new(move || Running::check(&running)));

@@ -398,6 +398,13 @@ impl Stream {
         Ok(())
     }
 
+    /// Returns true if a frame with a whole message of `len` bytes may arrive now.
+    #[inline]
+    pub(crate) fn accepts_whole(&self, len: usize) -> bool {
+        let fits = len <= self.config.max_message && self.unconsumed() + len as u64 <= self.max_unconsumed;
+        fits && self.is_open() && !self.is_inside_message()
+    }
+
     /// Returns true if only the first frames of a message have arrived.
     pub(crate) fn is_inside_message(&self) -> bool {
         self.partial_len > 0

@@ -17,9 +17,6 @@ use ucrpc::{
 
 use crate::bed::Bed;
 
-/// The length of each message of `Flood`.
-pub const BLOCK: usize = 64 << 10;
-
 pub fn raw(text: &'static str) -> RawMessage {
     RawMessage(text.into())
 }
@@ -34,7 +31,9 @@ pub struct Seen {
     pub running: AtomicUsize,
     /// Uploads whose requests have ended without an error.
     pub uploads: AtomicUsize,
-    /// The messages that `Flood` has produced.
+    /// What the next call of `Driven` returns.
+    pub replies: Mutex<Option<Streaming<RawMessage>>>,
+    /// The messages that `Flood` has produced. Each is as long as its request.
     pub blocks: AtomicUsize,
     /// The stream that `Open` has accepted.
     pub stream: Mutex<Option<ByteStream>>,
@@ -126,9 +125,10 @@ async fn serve_stream(
         "Chat" => stream.requests(),
         "Once" => Streaming::iter([Ok(RawMessage(message))]),
         "Token" => super::endless("token"),
-        "Flood" => {
-            Streaming::iter((0..).map(move |_| Ok(RawMessage(bytes_of(seen.blocks.fetch_add(1, SeqCst), BLOCK)))))
-        }
+        "Flood" => Streaming::iter(
+            (0..).map(move |_| Ok(RawMessage(bytes_of(seen.blocks.fetch_add(1, SeqCst), message.len())))),
+        ),
+        "Driven" => seen.replies.lock().unwrap().take().unwrap(),
         _ => {
             let requests = stream.requests::<RawMessage>();
             let count = stream.run(requests.try_collect::<Vec<_>>()).await??.len();

@@ -65,4 +65,12 @@ impl Direct for Mutex<Option<RingHalf>> {
         }
         if is_first && more { Copied::First } else { Copied::Yes }
     }
+
+    fn write_copied(&self, shared: &Shared) -> bool {
+        let Some(mut half) = self.try_lock() else { return false };
+        let Some(half) = half.as_mut().filter(|_| shared.is_open()) else { return false };
+        half.writer.publish();
+        shared.counters.written_by_caller.add(1);
+        true
+    }
 }

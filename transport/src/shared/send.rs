@@ -339,6 +339,15 @@ impl Direct for Mutex<SendHalf> {
         if is_first { Copied::First } else { Copied::Yes }
     }
 
+    fn write_copied(&self, shared: &Shared) -> bool {
+        let Some(mut half) = self.try_lock() else { return false };
+        let may_write = half.is_next(shared) && half.writer.has_only_copies();
+        if may_write {
+            half.write_for_caller(shared, |half| half.flush().map(drop));
+        }
+        may_write
+    }
+
     fn write_burst(&self, shared: &Shared, heads: &mut dyn Iterator<Item = &[u8]>) -> usize {
         let Some(mut half) = self.try_lock() else { return 0 };
         let (mut heads, mut count) = (heads.peekable(), 0);

@@ -16,6 +16,7 @@ use crate::client::channel::Channel;
 use crate::client::channel_call::ChannelCall;
 use crate::client::open_stream::OpenStream;
 use crate::client::streaming_call::{Opened, StreamingCall};
+use crate::load::{HandlerLoad, with_load};
 use crate::mux::{StreamCore, StreamEnd};
 use crate::streaming::{ByteStream, Piped, ServedStream, StreamConfig, relayed};
 use crate::wire::{MessageBuf, StreamKind};
@@ -76,8 +77,15 @@ impl Passing {
                 Ok(answer(response, context))
             }
             Self::Messages(opening, served, kind) => {
-                let opened = opening.await.map_err(for_caller)?;
-                Box::pin(pass_messages(opened, *served, kind, context)).await.map_err(of_stream)
+                let mut passing = Box::pin(async {
+                    let opened = opening.await.map_err(for_caller)?;
+                    pass_messages(opened, *served, kind, context).await.map_err(of_stream)
+                });
+                poll_fn(|cx| {
+                    with_load(HandlerLoad::note_relayed_stream);
+                    passing.as_mut().poll(cx)
+                })
+                .await
             }
         }
     }
@@ -115,6 +123,7 @@ async fn pass_messages(
     }
 
     answer(std::mem::take(&mut opened.response), context);
+    served.stream().into_iter().for_each(|target| opened.forward_to(target));
     if kind == Some(StreamKind::Responses) {
         served.send(context, opened.receive::<RawMessage>()).await?;
     } else {

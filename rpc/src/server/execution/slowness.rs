@@ -9,6 +9,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use crate::load::HandlerLoad;
+
 /// A poll that takes longer is slow. Handing a call to a worker and its response back takes about as long.
 const SLOW_POLL: u64 = 50_000;
 
@@ -73,6 +75,8 @@ impl Slowness {
 
     /// Counts a poll that has handled so many messages.
     pub(in crate::server) fn record(&self, nanos: u64, messages: u32) {
+        // Tokens bypass a relay's task, so its few polls open and end streams. On a busy host those are slow, and a worker adds to that.
+        let nanos = if messages >= HandlerLoad::RELAYED { nanos.min(SLOW_POLL) } else { nanos };
         if nanos <= SLOW_POLL * u64::from(messages.clamp(1, MAX_MESSAGES)) {
             let leak = nanos.max(LEAK);
             _ = self.stall.try_update(Relaxed, Relaxed, |left| (left > 0).then(|| left.saturating_sub(leak)));
@@ -159,7 +163,9 @@ mod tests {
 
     #[test]
     fn a_stream_is_judged_by_its_time_for_each_message() {
-        for (nanos, messages, is_slow) in [(MS, 32, false), (MS, 10, true), (10 * MS, 10_000, true)] {
+        for (nanos, messages, is_slow) in
+            [(MS, 32, false), (MS, 10, true), (10 * MS, 10_000, true), (10 * MS, HandlerLoad::RELAYED, false)]
+        {
             let method = long_quick();
             (0..100).for_each(|_| method.record(nanos, messages));
             assert_eq!(method.is_slow(), is_slow, "{messages} in {nanos} ns");
