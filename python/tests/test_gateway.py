@@ -286,6 +286,14 @@ def test_an_error_names_the_server_of_its_own_channel() -> None:
     assert ucrpc.NotFound().server is None
 
 
+def test_a_gateways_log_names_the_callers_method_as_text(caplog: pytest.LogCaptureFixture) -> None:
+    with serve(Worker()) as worker, relay(worker.address) as gateway:
+        worker.close(0)
+        with pytest.raises(ucrpc.Unavailable):
+            ucrpc.Channel(gateway.address, timeout=PATIENCE).call("test.Worker/who%s\nERROR")
+        until(lambda: any(r"method=test.Worker/who%s\nERROR " in it and worker.address in it for it in caplog.messages))
+
+
 def test_a_channel_lists_its_servers_and_calls_each(tmp_path: Path) -> None:
     with cluster("a", "b") as workers, serve(Worker("dead")) as dead:
         dead.close()
@@ -298,6 +306,7 @@ def test_a_channel_lists_its_servers_and_calls_each(tmp_path: Path) -> None:
         for name, address in workers.items():
             remote = proxy(channel, server=address)
             assert {remote.who() for _ in range(10)} == {next(remote.names())} == {name}
+            assert proxy(channel, server=address.removeprefix("tcp://")).who() == name
         with pytest.raises(ucrpc.Unavailable) as raised:
             proxy(channel, server=dead.address).who()
         assert (raised.value.server, raised.value.did_not_run) == (dead.address, True)

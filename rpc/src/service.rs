@@ -9,9 +9,10 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 pub use crate::call::decode::layout::RequestLayout;
-use crate::call::{CallContext, Reply};
+use crate::call::{CallContext, MethodName, Reply};
 use crate::layer::{Intercepted, ServerInterceptor};
 use crate::streaming::{ByteStream, StreamConfig};
+use crate::wire::StreamKind;
 use crate::{Code, Status};
 
 /// The index of a method in its service's descriptor.
@@ -59,6 +60,10 @@ impl ServiceDescriptor {
 /// another one. Dropping it cancels the call.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
+/// The result of [`Service::find_kind`].
+#[doc(hidden)]
+pub type KindFuture<'a> = Pin<Box<dyn Future<Output = Result<Option<StreamKind>, Status>> + Send + 'a>>;
+
 /// A set of methods that take and return serialized messages. Generated code implements it, and gateways may, too.
 pub trait Service: Send + Sync + 'static {
     /// Name and methods. Each call must return the same.
@@ -84,6 +89,13 @@ pub trait Service: Send + Sync + 'static {
     /// a service that wraps another one must pass it on.
     fn request_layout(&self, _method: MethodId) -> Option<&'static RequestLayout> {
         None
+    }
+
+    /// Finds out which sides stream in a method that the descriptor lacks, for protocols whose requests do not say. A method of unknown
+    /// kind counts as unary. A service that wraps another one should pass this on.
+    #[doc(hidden)]
+    fn find_kind<'a>(&'a self, _method: &'a MethodName) -> KindFuture<'a> {
+        Box::pin(std::future::ready(Ok(None)))
     }
 
     /// The interceptors of this service. They run inside those of the server.

@@ -11,7 +11,7 @@ use ucrpc_rpc::{
     call::{Heading, Reply, ResponseParts},
     codec::CompressType,
     server::{Calls, Delivery, HeldBytes, NewCall},
-    wire::MessageBuf,
+    wire::{MessageBuf, StreamKind},
 };
 
 use super::{
@@ -97,14 +97,18 @@ async fn route(
         }
     }
     let accepting = async { Ok(calls.accept(service, method, heading).await) };
-    let call = answer.out.unless_reset(pin!(accepting)).await.map_err(refuse)??;
+    let mut call = answer.out.unless_reset(pin!(accepting)).await.map_err(refuse)??;
+    let kind = match call.kind() {
+        None => Box::pin(async { answer.out.unless_reset(pin!(call.find_kind())).await }).await.map_err(refuse)?,
+        declared => declared,
+    };
     let mut requests = Messages::requests(body, encoding, calls);
-    if call.descriptor().is_some_and(|method| method.client_streaming) {
+    if matches!(kind, Some(StreamKind::Requests | StreamKind::Both)) {
         return Box::pin(stream(call, (Bytes::new(), CompressType::None), Some(requests), answer)).await;
     }
     // A reset ends the reading by itself.
     let (message, how) = calls.within(deadline, requests.only()).await.map_err(refuse)?;
-    if call.descriptor().is_some_and(|method| method.server_streaming) {
+    if kind == Some(StreamKind::Responses) {
         return Box::pin(stream(call, (message, how), None, answer)).await;
     }
     let reply = answer.out.unless_reset(pin!(call.run_to_deliver(message, how))).await?;

@@ -1,9 +1,11 @@
 //! Passes calls on to other servers without decoding them.
 //!
 //! The *caller* has made the call that this process serves, and the *worker* gets the call that this process makes for it. `passing` has
-//! the way of each kind of call, and `errors` decides what the caller learns of a failure. `typed` serves gateways that decode their requests.
+//! the way of each kind of call, and `errors` decides what the caller learns of a failure. `kinds` finds the kind for callers of
+//! gRPC, and `typed` serves gateways that decode their requests.
 
 mod errors;
+mod kinds;
 mod passing;
 mod typed;
 
@@ -11,11 +13,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::kinds::Kinds;
 use super::call::Call;
 use super::channel::Channel;
-use crate::call::{CallContext, Metadata, RawMessage, Reply};
+use crate::call::{CallContext, Metadata, MethodName, RawMessage, Reply};
 use crate::cluster::Hash;
-use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
+use crate::service::{KindFuture, MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::wire::MessageBuf;
 use crate::{Code, Status};
 
@@ -49,8 +52,10 @@ const OF_THE_CONNECTION: [&str; 2] = ["ucrpc.Tunnel1", "ucrpc.Nobody"];
 ///
 /// # Callers of gRPC and JSON
 ///
-/// A request of gRPC does not say whether its method streams, and JSON needs a schema. So [`Relay::new`] serves only gRPC's unary calls.
-/// Any other call fails, but not before its caller has ended its requests or sent a second one. [`Relay::of`] serves them all.
+/// A request of gRPC does not say whether its method streams. So [`Relay::new`] asks a worker before the first such call of a method, and
+/// uses the answer for 10 s. Workers of brpc or of ucrpc 0.2 cannot answer, so their methods count as unary. A stream to them fails when
+/// its caller has ended its requests, has sent a second one, or has been silent for 30 s. [`Relay::of`] serves those streams, and also
+/// JSON, which needs a schema.
 #[derive(Clone)]
 pub struct Relay {
     channel: Channel,
@@ -59,6 +64,7 @@ pub struct Relay {
     schema: Option<&'static [u8]>,
     /// The entry of a call's metadata that becomes its key.
     route_by: Option<Arc<str>>,
+    kinds: Arc<Kinds>,
 }
 
 debug!(Relay, |this| channel: this.channel, service: this.service.map(|service| service.name));
@@ -66,20 +72,21 @@ debug!(Relay, |this| channel: this.channel, service: this.service.map(|service| 
 impl Relay {
     /// Creates a relay for all services, to be a server's [`fallback`](crate::server::ServerBuilder::fallback).
     pub fn new(channel: Channel) -> Self {
-        Self { channel, service: None, schema: None, route_by: None }
+        Self { channel, service: None, schema: None, route_by: None, kinds: Arc::default() }
     }
 
     /// Creates a relay for the methods of one service, to be [added](crate::server::ServerBuilder::service) like any other. Each method
-    /// has its own metrics and limits, and callers of gRPC can stream.
+    /// has its own metrics and limits.
     ///
     /// `service` is the `DESCRIPTOR` of a generated server's module. JSON and gRPC's reflection need `schema`, which is a serialized
     /// `FileDescriptorSet` with the service's file and all that it imports.
     pub fn of(channel: Channel, service: &'static ServiceDescriptor, schema: Option<&'static [u8]>) -> Self {
-        Self { channel, service: Some(service), schema, route_by: None }
+        Self { service: Some(service), schema, ..Self::new(channel) }
     }
 
     /// Makes the entry `name` of each call's metadata its [key](Call::key), so that the calls of a session go to the same server of a
-    /// [ring](crate::cluster::Balance::Ring). A call without that entry goes to any server. Other balancers ignore keys.
+    /// [ring](crate::cluster::Balance::Ring). A call without that entry goes to any server, as all calls do by default. Other
+    /// balancers ignore keys.
     #[must_use]
     pub fn route_by(self, name: impl Into<Arc<str>>) -> Self {
         Self { route_by: Some(name.into()), ..self }
@@ -97,14 +104,17 @@ impl Service for Relay {
     }
 
     fn call(&self, _: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
-        let Some(name) = &self.route_by else { return self.channel.relay(context, message).into_future() };
-        let key = context.metadata().get_bytes(name);
+        let key = self.route_by.as_ref().and_then(|name| context.metadata().get_bytes(name));
         let code = key.map_or_else(|| fastrand::u32(..), |key| Hash::Murmur3.of(key));
         self.channel.relay(context, message).request_code(code).into_future()
     }
 
     fn file_descriptor_set(&self) -> Option<&'static [u8]> {
         self.schema
+    }
+
+    fn find_kind<'a>(&'a self, method: &'a MethodName) -> KindFuture<'a> {
+        Box::pin(self.kinds.find(&self.channel, method))
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::Status;
 use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
-use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
+use crate::service::{KindFuture, MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 
 /// Runs around each call of a server or a service: for logs, metrics, authorization.
 ///
@@ -89,6 +89,10 @@ impl<S: Service> Service for Intercepted<S> {
 
     fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
         self.service.request_layout(method)
+    }
+
+    fn find_kind<'a>(&'a self, method: &'a MethodName) -> KindFuture<'a> {
+        self.service.find_kind(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

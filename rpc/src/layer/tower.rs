@@ -25,11 +25,11 @@ use tower_service::Service as TowerService;
 use ucrpc_transport::__private::Mutex;
 
 use super::opener::Opener;
-use crate::call::{CallContext, RawResponse, Reply};
+use crate::call::{CallContext, MethodName, RawResponse, Reply};
 use crate::client::ChannelCall;
 use crate::client::{RawCall, RawCaller};
 use crate::layer::ServerInterceptor;
-use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
+use crate::service::{KindFuture, MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 use crate::{Channel, Code, Status};
 
 type BoxError = Box<dyn Error + Send + Sync>;
@@ -196,6 +196,10 @@ where
 
     fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
         self.inner.request_layout(method)
+    }
+
+    fn find_kind<'a>(&'a self, method: &'a MethodName) -> KindFuture<'a> {
+        self.inner.find_kind(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

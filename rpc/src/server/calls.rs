@@ -117,7 +117,7 @@ impl Calls {
         }
         let found = server.find(service, method).map_err(|status| server.refusal(status))?;
         let context = CallContext::headed(found.name((service.as_bytes(), method.as_bytes())), heading, peer);
-        Ok(NewCall { calls: self.clone(), method: found, context, failure: None })
+        Ok(NewCall { calls: self.clone(), kind: found.called.kind(), method: found, context, failure: None })
     }
 
     /// Runs a step that comes before a call's handler, such as reading its message.
@@ -221,6 +221,8 @@ pub struct NewCall {
     calls: Calls,
     method: Method,
     context: CallContext,
+    /// `None` while it is unknown which sides stream.
+    kind: Option<StreamKind>,
     /// Set for a method that is declared with `stream`.
     failure: Option<Failure>,
 }
@@ -236,10 +238,25 @@ impl NewCall {
         self.method.called.declared()
     }
 
+    /// Which sides of the method stream. For a method without a [descriptor](Self::descriptor), only [`Self::find_kind`] can tell.
+    #[doc(hidden)]
+    #[inline]
+    pub fn kind(&self) -> Option<StreamKind> {
+        self.kind
+    }
+
+    /// Asks the service for the [kind](Self::kind) of a method that it does not declare. A relay asks its workers.
+    #[doc(hidden)]
+    pub async fn find_kind(&mut self) -> Result<Option<StreamKind>, Status> {
+        let finding = self.method.service.find_kind(self.context.method());
+        self.kind = self.calls.within(self.context.deadline(), finding).await?;
+        Ok(self.kind)
+    }
+
     /// For a method that is declared with `stream`: gives it the client's messages, if it takes a stream, and returns
     /// its own. If it returns a stream, the message of its reply means nothing.
     pub fn stream(&mut self, requests: Option<Streaming<Bytes>>) -> Outflow {
-        let server_streams = self.descriptor().is_none_or(|method| method.server_streaming);
+        let server_streams = matches!(self.kind, None | Some(StreamKind::Responses | StreamKind::Both));
         let kind = StreamKind::of_method(requests.is_some(), server_streams);
         let (piped, outflow, failure) = Piped::new(requests, kind);
         self.failure = Some(failure);
@@ -267,7 +284,7 @@ impl NewCall {
     ///
     /// As [`Self::run`].
     pub async fn run_to_deliver(self, mut message: Bytes, mut how: CompressType) -> Result<(Reply, Delivery), Status> {
-        let Self { calls, method, mut context, failure } = self;
+        let Self { calls, method, mut context, failure, .. } = self;
         let Client { server, dispatcher, unread, .. } = &*calls.0;
         let (deadline, mut is_paced) = (context.deadline(), false);
         if how != CompressType::None {

@@ -42,6 +42,7 @@ use crate::load::with_load;
 use crate::moves::{drop_rare, fill};
 use crate::service::{ReplyFuture, RequestLayout, Service};
 use crate::shard::{LocalArc, Shard};
+use crate::wire::StreamKind;
 use crate::{Code, Status};
 
 /// A method of a server.
@@ -81,8 +82,20 @@ impl ServerInner {
 
     /// Finds the method of a new call in brpc's protocol.
     pub(super) fn resolve(&self, service: &str, method: &str) -> Result<Method, Status> {
+        if service == StreamKind::SERVICE
+            && let Some(kind) = self.declared_kind(method)
+        {
+            return Err(Status::new(Code::ENOSERVICE, kind.to_answer()));
+        }
         let found = self.find(service, method).map_err(|status| self.refusal(status))?;
         Ok(Method { in_place: self.handlers.host().map_or(Site::Dispatcher, |_| Site::Host), ..found })
+    }
+
+    /// The kind of the method at `path`, which is `Service/Method`. For an undeclared one, a fallback may pass the question on.
+    #[cold]
+    fn declared_kind(&self, path: &str) -> Option<StreamKind> {
+        let (service, method) = path.split_once('/')?;
+        self.find(service, method).ok()?.called.kind()
     }
 
     pub(super) fn find(&self, service: &str, method: &str) -> Result<Method, Status> {

@@ -9,7 +9,8 @@ use super::execution::stopwatch::Stopwatch;
 use super::interceptors::Observed;
 use super::method_id::MethodRef;
 use super::shared::ServerInner;
-use crate::call::{CallContext, Deadline, Reply, compress_early};
+use super::traced::escaped;
+use crate::call::{CallContext, Deadline, MethodName, Reply, compress_early};
 use crate::codec::CompressType;
 use crate::shard::LocalArc;
 use crate::streaming::first_message::OnFirstMessage;
@@ -49,9 +50,13 @@ impl Ending {
             reply.context.release_response();
         }
         match result {
-            Ok(Reply { result: Err(status), .. }) | Err(status) => {
+            Ok(Reply { result: Err(status), context }) => {
                 status.set_after_handler(handler_ran);
-                self.report(server, Err(status), true);
+                self.fail(server, status, Some(context.method()));
+            }
+            Err(status) => {
+                status.set_after_handler(handler_ran);
+                self.fail(server, status, None);
             }
             Ok(_) if self.begun.is_none() => {}
             // Other protocols count a success with its `Delivery`.
@@ -59,15 +64,24 @@ impl Ending {
         }
     }
 
-    /// Tells the log, the metrics and the interceptors how the call has ended.
-    pub(super) fn report(&self, server: &ServerInner, result: Result<(), &Status>, is_counted: bool) {
-        if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
-            // The caller does not get the cause.
-            if let Some(left_out) = server.failed_handlers.due(self.called) {
-                let causes: Vec<_> = successors(Some(cause), |&it| it.source()).map(ToString::to_string).collect();
-                log!(warn, method = %self.called, %status, cause = %causes.join(": "), left_out, "a handler failed");
-            }
+    /// Reports an error, and logs its cause, which the caller does not get. `name` is the method as the caller has written it.
+    #[inline(never)]
+    pub(super) fn fail(&self, server: &ServerInner, status: &Status, name: Option<&MethodName>) {
+        if let Some(cause) = status.source()
+            && let Some(left_out) = server.failed_handlers.due(self.called)
+        {
+            let method = match name.filter(|name| self.called.declared().is_none() && name.len() > 0) {
+                Some(name) => format!("{}/{}", escaped(&name.service), escaped(&name.method)),
+                None => self.called.to_string(),
+            };
+            let causes: Vec<_> = successors(Some(cause), |&it| it.source()).map(ToString::to_string).collect();
+            log!(warn, %method, %status, cause = %causes.join(": "), left_out, "a handler failed");
         }
+        self.report(server, Err(status), true);
+    }
+
+    /// Tells the metrics and the interceptors how the call has ended.
+    fn report(&self, server: &ServerInner, result: Result<(), &Status>, is_counted: bool) {
         let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
         if let Some(latencies) = server.latencies.as_ref().filter(|_| is_counted) {
             latencies.record(self.called, latency, result.err().map(|status| self.counted_code(status, latency)));

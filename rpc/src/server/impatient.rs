@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::call::CallContext;
+use crate::call::{CallContext, MethodName};
 use crate::layer::ServerInterceptor;
-use crate::service::{MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
+use crate::service::{KindFuture, MethodId, ReplyFuture, RequestLayout, Service, ServiceDescriptor};
 
 /// Stands for the service of a method that receives attachments on demand, so that other methods pay nothing for this.
 pub(super) struct Impatient(pub(super) Arc<dyn Service>);
@@ -43,6 +43,10 @@ impl Service for Impatient {
 
     fn request_layout(&self, method: MethodId) -> Option<&'static RequestLayout> {
         self.0.request_layout(method)
+    }
+
+    fn find_kind<'a>(&'a self, method: &'a MethodName) -> KindFuture<'a> {
+        self.0.find_kind(method)
     }
 
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {

@@ -6,6 +6,7 @@ use rustc_hash::FxHashMap;
 
 use super::admission::overload::MethodKey;
 use crate::service::{MethodDescriptor, MethodId, Registry, ServiceDescriptor};
+use crate::wire::StreamKind;
 
 /// A method of a server.
 #[derive(Clone, Copy)]
@@ -21,6 +22,12 @@ impl MethodRef {
     #[inline]
     pub(super) fn declared(self) -> Option<&'static MethodDescriptor> {
         self.service.methods.get(self.method.0 as usize)
+    }
+
+    /// The kind of stream that the method's declaration allows, if it has one.
+    #[inline]
+    pub(super) fn kind(self) -> Option<StreamKind> {
+        self.declared().map(|method| StreamKind::of_method(method.client_streaming, method.server_streaming))
     }
 
     /// Returns true if the method is declared with `stream`.

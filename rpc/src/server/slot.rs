@@ -177,7 +177,7 @@ impl CallSlot {
             }
         };
         if let Some(ending) = ending {
-            ending.report(&server, Err(status), true);
+            ending.fail(&server, status, None);
         }
         has_started
     }

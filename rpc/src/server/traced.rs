@@ -75,7 +75,7 @@ fn span_of(context: &CallContext, is_info: bool) -> Span {
 }
 
 /// Escaping takes 150 instructions for each character, and names seldom need it.
-fn escaped(name: &str) -> Cow<'_, str> {
+pub(super) fn escaped(name: &str) -> Cow<'_, str> {
     let is_plain = name.len() <= MAX_TEXT && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'.' || c == b'_');
     if is_plain { name.into() } else { short(name).escape_debug().collect() }
 }

@@ -29,6 +29,19 @@ impl StreamKind {
         [Self::Bytes, Self::Requests, Self::Responses, Self::Both].into_iter().find(|kind| *kind as u64 == number)
     }
 
+    /// The service with which a relay asks for the kind of a method. The question's method is the `Service/Method` in question.
+    pub(crate) const SERVICE: &str = "ucrpc.Kind";
+
+    /// The error text that answers such a question.
+    pub(crate) fn to_answer(self) -> String {
+        format!("kind {}", self as u8)
+    }
+
+    /// The inverse of [`Self::to_answer`]. `None` for any other text.
+    pub(crate) fn from_answer(text: &str) -> Option<Self> {
+        Self::from_wire(text.strip_prefix("kind ")?.parse().ok()?)
+    }
+
     /// The declaration of a method that has this kind, for error messages.
     pub(crate) fn signature(self) -> &'static str {
         match self {

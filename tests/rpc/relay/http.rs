@@ -10,8 +10,8 @@ use ucrpc_http::{GrpcChannel, Http};
 
 use self::hello::greeter_server::{DESCRIPTOR, Greeter, GreeterServer};
 use self::hello::{HelloReply, HelloRequest};
-use super::Messages;
 use super::worker::{Worker, raw};
+use super::{Messages, endless};
 use crate::bed::{Bed, Case, cases};
 use crate::hostile::connect;
 use crate::raw::Plain;
@@ -22,7 +22,11 @@ mod hello {
 }
 
 /// Only on `tcp`.
-pub const CASES: &[Case] = cases![a_relay_serves_grpc_or_says_why_not, a_relay_serves_json_or_says_why_not];
+pub const CASES: &[Case] = cases![
+    a_relay_serves_grpc_or_says_why_not,
+    a_relay_asks_which_methods_of_grpc_stream,
+    a_relay_serves_json_or_says_why_not
+];
 
 fn a_relay_serves_grpc_or_says_why_not(bed: &Bed) {
     let worker = bed.serve(Server::builder().service(Plain).fallback(Worker::default()));
@@ -52,6 +56,39 @@ fn a_relay_serves_grpc_or_says_why_not(bed: &Bed) {
         let status = async { undeclared.await?.try_collect::<Vec<_>>().await }.await.unwrap_err();
         assert!(status.kind() == GrpcCode::Unimplemented && status.message().contains("Relay::of"), "{status}");
     });
+}
+
+fn a_relay_asks_which_methods_of_grpc_stream(bed: &Bed) {
+    let relay = |next: &Server| Server::builder().fallback(Relay::new(bed.channel(next).connect_lazy().unwrap()));
+    let worker = bed.serve(Plain::server());
+    let inner = bed.serve(relay(&worker));
+    let gateway = bed.serve(relay(&inner).protocol(Http::new().grpc(true)));
+    let grpc = ucrpc::transport::park_on(GrpcChannel::connect(gateway.address())).unwrap();
+    let name = |method| MethodName::from_static("raw.Plain", method);
+
+    grpc.block_on(async {
+        for _ in 0..2 {
+            let echo = Call::<_, _, RawMessage>::new(grpc.clone(), name("Echo"), raw("hi"));
+            assert_eq!(echo.await.unwrap().message, raw("hi"));
+            let letters = Streaming::iter([Ok(raw("a")), Ok(raw("b"))]);
+            let joined = Call::<_, _, RawMessage>::new(grpc.clone(), name("Join"), letters).await;
+            assert_eq!(joined.unwrap().message, raw("ab"));
+            let mut fail = Call::<_, _, Messages>::new(grpc.clone(), name("Fail"), raw("a")).await.unwrap();
+            assert_eq!(fail.next().await.unwrap().unwrap(), raw("a"));
+            assert_eq!(fail.next().await.unwrap().unwrap_err().code(), Code::EIO);
+            let mut chat = Call::<_, _, Messages>::new(grpc.clone(), name("Chat"), endless("a")).await.unwrap();
+            assert_eq!(chat.next().await.unwrap().unwrap(), raw("a"));
+        }
+    });
+    // The questions run no handler at the worker, and each is asked once.
+    assert_eq!((worker.stats().started, inner.stats().started), (8, 8 + 4));
+
+    let absent = Call::<_, _, RawMessage>::new(grpc.clone(), name("Absent"), raw("")).blocking().unwrap_err();
+    assert!(absent.kind() == GrpcCode::Unimplemented && absent.message().contains("Absent"), "{absent}");
+    drop(inner);
+    let waiting = Call::<_, _, Messages>::new(grpc.clone(), name("Other"), endless("a"));
+    let status = grpc.block_on(async { waiting.await?.try_next().await }).unwrap_err();
+    assert!(status.kind() == GrpcCode::Unavailable && status.message().contains("cannot reach"), "{status}");
 }
 
 struct Hello;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use ucrpc::cluster::{Balance, Hash};
 use ucrpc::raw::call::RawMessage;
-use ucrpc::{Code, Server, Status};
+use ucrpc::{Code, Relay, Server, Status};
 
 use super::worker::{Seen, Worker, call, raw};
 use super::{Messages, endless};
@@ -15,6 +16,7 @@ pub const CASES: &[Case] = cases![
     nested_calls_inherit_the_request_id,
     a_handler_passes_on_named_arrays_but_no_credentials,
     a_call_goes_to_its_chosen_server,
+    a_relay_on_a_ring_needs_no_key,
     errors_name_their_server
 ];
 
@@ -59,7 +61,12 @@ fn a_call_goes_to_its_chosen_server(bed: &Bed) {
     let single = bed.channel(&second).connect_lazy().unwrap();
     call::<_, RawMessage>(&single, "Echo", raw("")).server(second.address()).blocking().unwrap();
 
+    let other_schemes = second.address().host_port().map(|at| [at.to_string(), format!("tcp://{at}")]);
+    let other_schemes = Vec::from_iter(other_schemes.into_iter().flatten());
     for channel in [&cluster, &single] {
+        for address in &other_schemes {
+            call::<_, RawMessage>(channel, "Echo", raw("")).server(address).blocking().unwrap();
+        }
         let unlisted = call::<_, RawMessage>(channel, "Echo", raw("")).server(other.address()).blocking().unwrap_err();
         let invalid = call::<_, Messages>(channel, "Token", raw("")).server("no address").blocking().unwrap_err();
         let outcomes = [unlisted, invalid].map(|status| (status.code(), status.did_not_run()));
@@ -70,7 +77,21 @@ fn a_call_goes_to_its_chosen_server(bed: &Bed) {
     drop(second);
     let status = call::<_, RawMessage>(&cluster, "Echo", raw("")).server(&address).blocking().unwrap_err();
     assert_eq!(status.server(), Some(&*address));
-    assert_eq!([of_first, of_second, of_other].map(|seen| seen.started.load(SeqCst)), [0, 9, 0]);
+    assert_eq!(
+        [of_first, of_second, of_other].map(|seen| seen.started.load(SeqCst)),
+        [0, 9 + 2 * other_schemes.len(), 0]
+    );
+}
+
+fn a_relay_on_a_ring_needs_no_key(bed: &Bed) {
+    let [(first, of_first), (second, of_second)] = [(); 2].map(|()| worker(bed));
+    let ring = bed.channel(&first).address(second.address()).balance(Balance::Ring(Hash::Murmur3));
+    let gateway = bed.serve(Server::builder().fallback(Relay::new(ring.connect_lazy().unwrap())));
+    let channel = bed.channel(&gateway).connect_lazy().unwrap();
+    testkit::wait::eventually("both workers get calls", || {
+        call::<_, RawMessage>(&channel, "Echo", raw("")).blocking().unwrap();
+        of_first.started.load(SeqCst) > 0 && of_second.started.load(SeqCst) > 0
+    });
 }
 
 fn errors_name_their_server(bed: &Bed) {

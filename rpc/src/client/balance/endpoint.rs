@@ -102,13 +102,12 @@ impl Endpoint {
         Self { address: self.address.with_socket_addr(at), host, ..self.clone() }
     }
 
-    /// Returns true if `address` is this server's, or the one under which it was found.
+    /// Returns true if `address` is this server's, or the one under which it was found. With a host and a port, the scheme does not matter.
     pub(crate) fn is_at(&self, address: &Address) -> bool {
-        let is_found_there = |(host, own): (&str, &HostPort)| {
-            let is_same = |at: &HostPort| at.host == host && at.port == own.port;
-            address.scheme() == self.address.scheme() && address.host_port().is_some_and(is_same)
+        let Some((own, at)) = self.address.host_port().zip(address.host_port()) else {
+            return self.address == *address;
         };
-        self.address == *address || self.host.as_deref().zip(self.address.host_port()).is_some_and(is_found_there)
+        at.port == own.port && (at.host == own.host || self.host.as_deref() == Some(&at.host))
     }
 
     /// Returns true if a word of the tag looks like a server. `rack:7` does only if this server's port is as short.

@@ -107,12 +107,13 @@ impl Snapshot {
         }
     }
 
-    /// The server of a call that [is addressed](RoutingHint::is_addressed). Of several with its address, an open one comes first.
+    /// The server of a call that [is addressed](RoutingHint::is_addressed). Of several with its address, those with its scheme come
+    /// first, and among them an open one.
     fn addressed(&self, routing: &RoutingHint) -> Option<&EndpointSnapshot> {
         match (routing.server.as_deref(), routing.among) {
             (Some(Ok(address)), _) => {
                 let there = self.whole.listed.iter().filter(|server| server.shared.entry.is_at(address));
-                there.min_by_key(|server| !server.is_open())
+                there.min_by_key(|server| (server.shared.entry.address.scheme() != address.scheme(), !server.is_open()))
             }
             (None, Among::Server(id)) => self.places.get(&id).map(|place| &self.whole.listed[*place]),
             _ => None,

@@ -11,7 +11,8 @@ use crate::{IntoAddress, Status};
 impl<Req, Resp> Call<Channel, Req, Resp> {
     /// Sends the call to this server of the channel, whatever the balancer would choose. Retries go there too.
     ///
-    /// `address` is one that [`Channel::health`] or [`Status::server`] gives, or a listed host name with its port. The call fails with
+    /// `address` is one that [`Channel::health`] or [`Status::server`] gives, or a listed host name with its port. The scheme before a host
+    /// may differ or be missing, because the call takes the channel's own connection. The call fails with
     /// [`ENODATA`](crate::Code::ENODATA) if the channel has no such server, and with [`EINVAL`](crate::Code::EINVAL) if it is no address.
     pub fn server(mut self, address: impl IntoAddress) -> Self {
         self.options.routing.server = Some(Arc::new(address.into_address().map_err(Status::from)));

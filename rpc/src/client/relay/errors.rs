@@ -43,7 +43,7 @@ pub(super) fn of_unary(status: Status, protocol: &str) -> Status {
         return for_caller(status);
     }
     let text = format!(
-        "this method has a stream, which a relay passes on over {protocol} only if it is made with `Relay::of`"
+        "this method has a stream, and the relay cannot learn its kind: for callers of {protocol}, make it with `Relay::of`"
     );
     status.reworded(Code::ENOMETHOD, text)
 }

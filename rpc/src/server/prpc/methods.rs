@@ -30,11 +30,7 @@ impl Found {
     /// or the caller other responses. A method that its service does not declare takes every kind.
     fn check_kind(&self, expected: StreamKind) -> Result<(), Status> {
         let called = self.method.called;
-        let Some(declared) = called.declared() else { return Ok(()) };
-        let actual = StreamKind::of_method(declared.client_streaming, declared.server_streaming);
-        if actual == expected {
-            return Ok(());
-        }
+        let Some(actual) = called.kind().filter(|actual| *actual != expected) else { return Ok(()) };
         let declared = actual.signature();
         let text = match expected {
             StreamKind::Bytes => format!(
