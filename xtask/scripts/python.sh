@@ -16,6 +16,7 @@
 # python.sh sharded [ARGUMENT...]: runs the tests of python/examples/sharded there.
 # python.sh dataloader [ARGUMENT...]: runs the programs of docs/dataloader.md there. It needs the example `files`, and a card.
 # python.sh gateway [ARGUMENT...]: after build, runs the programs of docs/gateway.md. It needs etcd, and the example `gateway`.
+# python.sh relay [ARGUMENT...]: after build, passes streams and a model through Python's relay. It needs a card.
 # python.sh nixl-build: after build, installs that wheel and NIXL's in python/target/nixl.
 # python.sh nixl [ARGUMENT...]: runs ucrpc and NIXL in one process there. It needs a card, and conda-forge's UCX 1.22.
 # python.sh cuda-torch: after build, installs that wheel in python/target/cuda/VERSION with torch's builds for CUDA, and with
@@ -143,6 +144,10 @@ dataloader)
 gateway)
     cd tests
     exec "$bin/pytest" --quiet gateway_page.py "$@"
+    ;;
+relay)
+    cd tests
+    exec "$bin/pytest" --quiet relay_on_card.py "$@"
     ;;
 nixl-build)
     python3 -m venv --clear --without-pip "$out/nixl"

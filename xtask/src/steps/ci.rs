@@ -335,6 +335,7 @@ const PRODUCTS: &[Step] = &[
             "cargo build --workspace --example files --example gateway",
             "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh dataloader",
             "sh xtask/scripts/python.sh gateway",
+            "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/python.sh relay",
         ],
         long: FULL_COUNTS,
         long_adds: &["sh xtask/scripts/python.sh fuzz 60", "sh xtask/scripts/python.sh models"],
