@@ -140,8 +140,8 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "endless-spin",
         file: "transport/src/driver/run.rs",
-        from: "io.peer_needs_core || spin.is_over(",
-        to: "io.peer_needs_core && spin.is_over(",
+        from: "|| spin.is_over(",
+        to: "&& spin.is_over(",
         test: "UCRPC_BACKENDS=tcp cargo test --workspace --test contract -- every_wait_policy_works",
     },
     Mutation {
