@@ -15,7 +15,7 @@ import tempfile
 import textwrap
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 
@@ -235,6 +235,20 @@ def test_a_read_that_hangs_leaves_the_loop_free(channel: ucrpc.Channel, target: 
         assert channel.call("test.Shelf/send_on_loop", __file__.encode()).attachment == Path(__file__).read_bytes()
         assert not hung.done()
     assert hung.result().attachment == target.read_bytes()
+
+
+@pytest.mark.linux
+def test_a_cached_read_waits_for_a_write_that_has_stalled(channel: ucrpc.Channel, target: Path) -> None:
+    half = 16 * mmap.PAGESIZE
+    target.write_bytes(b"\2" * 2 * half)
+    channel.call("test.Shelf/send_on_loop", bytes(target))
+    with target.open("rb") as file, write_in_progress(target, half):
+        # After these two steps, neither a dirty page nor the file's time shows the write.
+        os.fsync(file.fileno())
+        time.sleep(3.1)
+        reading = ucrpc.future(channel.call, "test.Shelf/send_on_loop", bytes(target))
+        wait([reading], 0.3)
+    assert bytes(reading.result().attachment) == b"\1" * half + bytes(half)
 
 
 def make_old(path: str | Path) -> None:

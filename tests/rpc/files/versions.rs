@@ -224,6 +224,8 @@ pub fn a_snapshot_that_a_write_has_overtaken_fails(_: &Bed) {
     file.set_modified(UNIX_EPOCH).unwrap();
     let reading = ucrpc::raw::__private::files::snapshot(&FileRange::new(file.clone(), 0..3), None, true);
     file.write_all_at(b"new", 0).and_then(|()| file.set_modified(UNIX_EPOCH)).unwrap();
+    // The loss of a name also sets the status time, and must not excuse the write.
+    fs::remove_file(folder.path().join("block")).unwrap();
     drop(resume);
     assert_fails(block_on(reading), GrpcCode::Aborted, "too slow");
 }
