@@ -35,6 +35,8 @@ struct Form {
     /// An index in `Forms::kinds`.
     kind: usize,
     shape: Py<PyTuple>,
+    /// The numbers in `shape`.
+    sizes: Box<[i64]>,
     len: u64,
 }
 
@@ -47,12 +49,10 @@ fn split_entry<'py>(entry: &Bound<'py, PyAny>) -> Option<Entry<'py>> {
     Some((member(0)?.cast_into().ok()?, member(1)?.cast_into().ok()?, member(2)?.cast_into().ok()?))
 }
 
-/// Replaces `sizes` with the numbers in `shape`. Returns false unless that is a shape.
-fn read_shape(shape: &Bound<'_, PyList>, sizes: &mut Vec<i64>) -> bool {
+/// The numbers in a list, if that is a shape.
+fn sizes_in(shape: &Bound<'_, PyList>) -> Option<Box<[i64]>> {
     let size = |size: Bound<'_, PyAny>| size.cast_exact::<PyInt>().ok()?.extract().ok().filter(|size: &i64| *size >= 0);
-    sizes.clear();
-    sizes.extend(shape.iter().take(MAX_DIMENSIONS).map_while(size));
-    sizes.len() == shape.len()
+    (shape.len() <= MAX_DIMENSIONS).then(|| shape.iter().map(size).collect())?
 }
 
 fn quoted(text: &Bound<'_, PyString>) -> PyResult<String> {
@@ -119,15 +119,12 @@ impl Forms {
     fn new(entries: &Bound<'_, PyList>, kind_of: &Bound<'_, PyAny>) -> PyResult<Self> {
         let positions = PyDict::new(entries.py());
         let mut forms = Self { kinds: Vec::new(), list: Vec::new(), positions: positions.clone().unbind(), size: 0 };
-        let mut sizes = Vec::new();
 
         for (index, entry) in entries.iter().enumerate() {
             let wrong = || invalid(format!("entry {index} of the arrays is not a new name with a dtype and a shape"));
             let (name, dtype, shape) = split_entry(&entry).ok_or_else(wrong)?;
             positions.set_item(&name, index)?;
-            if positions.len() == index || !read_shape(&shape, &mut sizes) {
-                return Err(wrong());
-            }
+            let sizes = sizes_in(&shape).filter(|_| positions.len() > index).ok_or_else(wrong)?;
 
             let Some(kind) = forms.kind(&dtype, kind_of)? else {
                 return Err(invalid(format!("the array {} has the unknown dtype {}", quoted(&name)?, quoted(&dtype)?)));
@@ -140,7 +137,7 @@ impl Forms {
 
             let len = if sizes.contains(&0) { 0 } else { len.cast_unsigned() };
             forms.size += u128::from(len);
-            forms.list.push(Form { name: name.unbind(), kind, shape: shape.to_tuple().unbind(), len });
+            forms.list.push(Form { name: name.unbind(), kind, shape: shape.to_tuple().unbind(), sizes, len });
         }
         Ok(forms)
     }
@@ -154,8 +151,8 @@ impl Forms {
     fn misfit(&self, targets: &Spans, names: &Bound<'_, PyList>) -> PyResult<Option<usize>> {
         let py = names.py();
         for (index, target) in targets.list.iter().enumerate() {
-            let Some((dtype, shape)) = self.outline(&names.get_item(index)?)? else { return Ok(Some(index)) };
-            if !(target.dtype.bind(py).eq(dtype)? && target.shape.bind(py).as_any().eq(shape)?) {
+            let Some(form) = self.find(&names.get_item(index)?)? else { return Ok(Some(index)) };
+            if !(target.shape == form.sizes && target.dtype.bind(py).eq(&self.kinds[form.kind].name)?) {
                 return Ok(Some(index));
             }
         }

@@ -8,7 +8,7 @@ use pyo3::{
     intern,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyDict, PyString, PyTuple},
+    types::{PyDict, PyString},
 };
 
 use super::{
@@ -46,7 +46,7 @@ pub(crate) struct Span {
     pub(super) array: Py<PyAny>,
     /// The name of its dtype on the wire.
     pub(crate) dtype: Py<PyAny>,
-    pub(crate) shape: Py<PyTuple>,
+    pub(crate) shape: Box<[i64]>,
     /// The bytes that it has on the wire.
     pub(super) len: usize,
     pub(super) place: Place,
@@ -87,7 +87,6 @@ impl<'py> Builder<'py> {
     fn add(&mut self, name: Bound<'py, PyAny>, array: Bound<'py, PyAny>) -> PyResult<()> {
         let dtype = self.dtype_of(&array)?;
         let (dtype, has_wire_order) = (dtype.name.clone().unbind(), dtype.has_wire_order);
-        let shape = array.getattr(intern!(array.py(), "shape"))?.cast_into::<PyTuple>()?.unbind();
 
         let (elements, place) = if array.is_instance_of::<DeviceArray>() {
             (device::elements_of(&array)?, Place::Device)
@@ -105,6 +104,7 @@ impl<'py> Builder<'py> {
             return Err(invalid(format!("into[{name}] is broadcast or expanded, so its elements share their memory")));
         }
 
+        let shape = elements.dimensions.iter().map(|it| it.count as i64).collect();
         let (name, array, len) = (name.unbind(), array.unbind(), elements.bytes());
         self.spans.push(Span { name, array, dtype, shape, len, place, block: elements.into_block() });
         Ok(())

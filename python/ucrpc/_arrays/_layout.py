@@ -18,6 +18,8 @@ PLAIN = "attachment"
 
 # An entry of metadata has at most 32 KiB, with its key. Streams have the same limit, which also bounds the cache.
 _MAX_BYTES = (32 << 10) - len(KEY)
+# Of the longer descriptions, the last ones of up to this many bytes are cached. That is enough for 15,000 tensors.
+_MAX_CACHED = 1 << 20
 # For a description that follows its arrays. It has room for about 100,000 tensors of a model.
 _MAX_TRAILER = 8 << 20
 
@@ -48,7 +50,8 @@ def find(metadata: _metadata.Entries) -> str | None:
 
 
 def parse(text: str) -> _native.Forms:
-    return _parse(text) if len(text) <= _MAX_BYTES else _parse.__wrapped__(text)
+    parser = _parse if len(text) <= _MAX_BYTES else _parse_long if len(text) <= _MAX_CACHED else _parse.__wrapped__
+    return parser(text)
 
 
 # Programs send the same few shapes again and again, and JSON takes longer than a small call.
@@ -65,6 +68,10 @@ def _parse(text: str) -> _native.Forms:
         return _native.Forms(entries, _kind_of)
     except ValueError as error:
         raise Malformed(str(error)) from None
+
+
+# A process mostly loads one model again and again, and perhaps a draft model beside it.
+_parse_long = functools.lru_cache(maxsize=2)(_parse.__wrapped__)
 
 
 def _kind_of(name: str) -> tuple[type[Array], _dtypes.Dtype, int] | None:

@@ -56,7 +56,7 @@ def _needs_chunks(spans: _native.Spans) -> bool:
 def _name_tensor(error: TypeError, arguments: dict[str, Any]) -> None:
     """If the error is about a tensor, this adds its path, which the encoder does not know."""
     try:
-        _ndarrays.to_arrays({path: it for path, it in by_path(arguments) if hasattr(it, "__dlpack__")})
+        _ndarrays.to_arrays({path: it for path, it in by_path(arguments).items() if hasattr(it, "__dlpack__")})
     except Exception as named:
         if str(named).endswith(str(error)):
             error.args = named.args

@@ -101,10 +101,10 @@ def resolve(parsed: Any, arrays: dict[str, Array], max_repeated: float) -> Any:
         raise Malformed(f"the message is not valid JSON: {error}") from None
 
 
-def names_at(message: bytes, paths: Iterable[str]) -> dict[str, str]:
+def names_at(message: bytes, paths: Iterable[str], parsed: Any = None) -> dict[str, str]:
     """The names of the arrays at paths such as "layers.0.keys". A path with no array or with several is left out."""
     try:
-        return _native.names_at(parse(message), list(paths))
+        return _native.names_at(parsed or parse(message), list(paths))
     except Malformed:
         return {}
 

@@ -32,8 +32,9 @@ class Incoming:
         """Those that have been read."""
         self.placed: dict[str, Array] = {}
         """The program's own array for each name that has a target."""
-        self._pairs: list[tuple[str, Array]] = []
-        """Each target, with the name of its source."""
+        self._targets: list[Array] = []
+        self._names: list[str] = []
+        """The name of each target's source."""
         self._direct: dict[str, Array] = {}
         """The target that gets an array's bytes as they arrive. Other targets get a copy afterwards."""
         self.device: Any = None
@@ -56,11 +57,14 @@ class Incoming:
     def size(self) -> int:
         return len(self.message) + self._forms.size
 
-    def place(self, into: _native.Spans, what: str) -> None:
-        """Chooses the memory for some arrays. Raises `ValueError` unless all of it fits."""
-        names = _targets.match(into, self._forms, self.message, what)
-        self._pairs = list(zip(names, into.arrays.values(), strict=True))
-        self._direct = dict(reversed(self._pairs))
+    def place(self, into: _native.Spans, what: str, parsed: Any = None) -> None:
+        """Chooses the memory for some arrays. Raises `ValueError` unless all of it fits.
+
+        `parsed` is the message with all its references to arrays, if the caller has parsed it already.
+        """
+        names = self._names = _targets.match(into, self._forms, self.message, what, parsed)
+        self._targets = list(into.arrays.values())
+        self._direct = dict(zip(reversed(names), reversed(self._targets), strict=True))
         self.placed = self._direct.copy()
         if on_devices := into.on_devices:
             self.device = on_devices[0].device
@@ -110,7 +114,7 @@ class Incoming:
         yield from self._read_to(len(self._forms.positions))
         arrays = self.arrays
         staged = []
-        for name, target in self._pairs:
+        for name, target in zip(self._names, self._targets, strict=True):
             if (source := arrays[name]) is target:
                 continue
             if self.device is not None and _device.among([target, source]):

@@ -1,7 +1,7 @@
 """The arrays of `into`, and how they match those of a message."""
 
 import itertools
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -18,12 +18,15 @@ _MAX_EXAMPLE_LENGTH = 200
 _MAX_LIST_LENGTH = 1000
 
 
-def by_path(container: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+def by_path(container: Any, prefix: str = "") -> dict[str, Any]:
+    """The innermost members of mappings, lists and tuples, by paths such as "layers.0.keys"."""
+    found: dict[str, Any] = {}
     for key, member in container.items() if isinstance(container, Mapping) else enumerate(container):
         if type(member) is not np.ndarray and isinstance(member, Mapping | list | tuple):
-            yield from by_path(member, f"{prefix}{key}.")
+            found |= by_path(member, f"{prefix}{key}.")
         else:
-            yield f"{prefix}{key}", member
+            found[f"{prefix}{key}"] = member
+    return found
 
 
 def to_targets(into: Mapping[str, ArrayLike]) -> _native.Spans:
@@ -45,12 +48,12 @@ def to_buffer(into: Any) -> _native.Spans:
     return _native.Spans({PLAIN: target.reshape(-1).view(np.uint8)})
 
 
-def match(into: _native.Spans, forms: _native.Forms, message: bytes, what: str) -> list[str]:
+def match(into: _native.Spans, forms: _native.Forms, message: bytes, what: str, parsed: Any) -> list[str]:
     """The name of the source for each target. Raises `ValueError` unless all of them fit."""
     # An array that is nested, or is under several keys, has another name on the wire.
     paths, positions = list(into.arrays), forms.positions
     missing = [path for path in paths if path not in positions]
-    names = list(map(_json.names_at(message, missing).get, paths, paths)) if missing else paths
+    names = list(map(_json.names_at(message, missing, parsed).get, paths, paths)) if missing else paths
     if (at := forms.misfit(into, names)) is None:
         return names
 

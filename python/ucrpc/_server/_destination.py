@@ -78,7 +78,7 @@ class Destination:
     ) -> None:
         """Chooses the memory, and waits until the call owns it. All that can be checked is checked before that."""
         call.count(request.message, self._signature.object_size)
-        arguments, references = await run(self._read_arguments(request))
+        arguments, references, late = await run(self._read_arguments(request))
 
         # The call may have waited in an interceptor, and `into` may take an engine out of service.
         check_alive(call.request)
@@ -88,9 +88,9 @@ class Destination:
         if not isinstance(chosen, Mapping):
             raise TypeError(f"into must return a dictionary with names of parameters, not {type(chosen).__name__}")
 
-        targets = to_targets(dict(by_path(chosen)))
+        targets = to_targets(by_path(chosen))
         try:
-            request.place(targets, "request")
+            request.place(targets, "request", late)
         except ValueError as error:
             raise InvalidArgument(f"the server's {error}") from None
 
@@ -144,18 +144,22 @@ class Destination:
             permit.poisoned.add(self._path, call.written)
         permit.end_load()
 
-    def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]]]]:
-        """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays."""
+    def _read_arguments(self, request: Incoming) -> Steps[tuple[dict[str, Any], dict[str, set[str]], Any]]:
+        """Returns those that `into` takes or that have no arrays, and the names of each argument's arrays.
+
+        The third result has the other arguments as they were parsed, or is `None` if they lack some of the arrays.
+        """
         parsed = _json.parse(request.message)
         self._signature.check_names(parsed)
         references = {name: _native.names_in(value) for name, value in parsed.items()}
         early = [name for name in parsed if name in self._defaults or not references[name]]
-        yield from request.read_until({array for name in early for array in references[name]})
+        needed = {array for name in early for array in references[name]}
+        yield from request.read_until(needed)
 
-        values = _json.resolve([parsed[name] for name in early], request.arrays, self._signature.max_repeated)
+        values = _json.resolve([parsed.pop(name) for name in early], request.arrays, self._signature.max_repeated)
         arguments = dict(zip(early, values, strict=True))
         self._signature.apply_annotations(arguments, request.message)
-        return arguments, references
+        return arguments, references, None if needed else parsed
 
     def _check_exactly(self, request: Incoming, references: dict[str, set[str]]) -> None:
         """Each of these arguments must fit its annotation with the targets in place of its arrays."""
