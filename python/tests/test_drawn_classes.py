@@ -314,3 +314,46 @@ def test_notes_that_repeat_themselves_may_be_far_longer_than_their_values() -> N
     kind = dataclasses.make_dataclass("N" * 200, [], namespace={"__post_init__": lambda self: None})
     [(send, receive), *_] = transfers(list[kind])  # type: ignore[valid-type]
     assert len(receive(*send([kind()] * 2000))) == 2000
+
+
+@dataclasses.dataclass
+class Sample:
+    score: Any
+    tokens: Any
+
+    def __post_init__(self) -> None:
+        if self.score == 1:
+            self.score = 2
+        elif self.score == 3:
+            self.tokens.append(0)
+
+
+class Score(pydantic.BaseModel):
+    value: Annotated[int, pydantic.AfterValidator(abs)]
+
+
+def test_one_item_of_a_long_list_is_not_taken_for_the_others() -> None:
+    def samples(**last: Any) -> list[Sample]:
+        values = [Sample(0, [at]) for at in range(100)]
+        vars(values[-1]).update(last)
+        return values
+
+    for send, receive in transfers(list[Sample]):
+        assert receive(*send(samples())) == samples()
+        assert send(samples())[0].count(b" ") < 1000
+        for score in (1, 3):
+            assert receive(*send(samples(score=score))) == samples(score=score)
+        for name, it, reason in [("seen", [1], "'seen' of Sample"), ("score", decimal.Decimal(4), "a Decimal")]:
+            with pytest.raises((ucrpc.InvalidArgument, Malformed), match=reason):
+                receive(*send(samples(**{name: it})))
+
+    for send, receive in transfers(list[Score]):
+        with pytest.raises((ucrpc.InvalidArgument, Malformed), match=r"changes Score\.value"):
+            receive(*send([Score(value=1), Score.model_construct(value=-1)]))
+
+
+def test_a_note_for_all_items_cannot_have_members() -> None:
+    each = _notes.Note("record", "Plan", True)
+    assert are_notes_accepted(msgspec.json.encode({"value": _notes.Note("list", each=each)}))
+    each.members = {0: _notes.Note("list")}
+    assert not are_notes_accepted(msgspec.json.encode({"value": _notes.Note("list", each=each)}))

@@ -341,17 +341,15 @@ class _Slot:
         self.has_models = self.converter.has_models
         self.ready = hint if hint in _READY else None
         self.watches_sending = self.watches_receiving = True
-        self._validation: Validation | None = None
         # An item of this class travels as the attachment of an empty message.
         self._arrow = hint if _arrow.is_arrow(hint) else None
 
-    @property
+    @functools.cached_property
     def validation(self) -> Validation:
         """It is made at the first call, because a model may refer to classes that are defined after the method."""
-        if self._validation is None:
-            validation = self._validation = Validation(self.converter, self.what, self._is_argument)
-            self.watches_sending, self.watches_receiving = validation.watches_sending, validation.watches_receiving
-        return self._validation
+        validation = Validation(self.converter, self.what, self._is_argument)
+        self.watches_sending, self.watches_receiving = validation.watches_sending, validation.watches_receiving
+        return validation
 
     def encode(self, value: Any, packs: bool, is_item: bool = False) -> tuple[bytes, dict[str, Array]]:
         """Encodes a value that is a whole message. Raises `Malformed` if it would arrive as another one."""

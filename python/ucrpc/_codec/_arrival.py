@@ -7,10 +7,12 @@ Any other difference fails the call. That includes the work of a model's validat
 import collections
 import dataclasses
 import functools
+import itertools
 import typing
 from collections.abc import Iterator, Set
 from typing import Any, NoReturn
 
+import msgspec
 import numpy as np
 
 from .._arrays import _device
@@ -28,6 +30,7 @@ from ._members import (
     label_of,
     pairs_of,
     sort_of,
+    table_of,
 )
 from ._notes import TOO_DEEP, Note, is_watched, labels_of_keys
 from ._pydantic_models import restorer_of
@@ -132,7 +135,7 @@ class _Arrival:
 
     def snapshot(self, plain: Any, note: Note) -> Any:
         """Copies the parts of `plain` that code may change."""
-        if note.is_watched:
+        if note.is_watched or (note.each and note.each.is_watched):
             return self._copy(plain)
         if not note.members or type(plain) not in (list, dict):
             return plain
@@ -144,9 +147,16 @@ class _Arrival:
 
     def _copy(self, plain: Any) -> Any:
         if type(plain) is list:
-            return plain.copy() if NATIVE.issuperset(map(type, plain)) else list(map(self._copy, plain))
+            if NATIVE.issuperset(map(type, plain)):
+                return plain.copy()
+            members = itertools.chain.from_iterable(map(dict.values, plain))
+            is_table = set(map(type, plain)) == {dict} and not self._unset and NATIVE.issuperset(map(type, members))
+            return list(map(dict.copy if is_table else self._copy, plain))
         if type(plain) is dict:
-            copy = {key: it if type(it) in NATIVE else self._copy(it) for key, it in plain.items()}
+            copy = plain.copy()
+            for key, it in plain.items():
+                if type(it) not in NATIVE:
+                    copy[key] = self._copy(it)
             if id(plain) in self._unset:
                 self._unset_in_snapshot[id(copy)] = self._unset[id(plain)]
             return copy
@@ -189,7 +199,14 @@ class _Arrival:
     def settle(self, got: Any, sent: Any, note: Note, place: _Place) -> Any:
         """Returns `got` or its replacement. No hook of a class around it has seen it."""
         kind: Any = type(got)
-        sort = sort_of(kind)
+        if note.is_watched and not note.members and (table := table_of(kind)) and table.has_members_of(got, sent):
+            if found := _other_class(got, sent, note, place) or self._other_state(got, note, place):
+                raise Changed(found)
+            return got
+        if note.each and _are_items_kept(got, sent, note, place):
+            return got
+
+        note, sort = _spread(note, sent), sort_of(kind)
         if note.is_watched and sort == "model":
             if note.members and not restorer_of(kind).has_validators:
                 self._settle_members(got, sent, note, place)
@@ -243,6 +260,9 @@ class _Arrival:
 
     def _difference(self, got: Any, sent: Any, note: Note, place: _Place) -> str | None:
         """Says how `got` differs from what was sent. The text never has the values, which may be secrets."""
+        if note.each and _are_items_kept(got, sent, note, place):
+            return None
+        note = _spread(note, sent)
         if found := _other_class(got, sent, note, place):
             return found
         sort = sort_of(type(got))
@@ -283,8 +303,28 @@ class _Arrival:
         return _changed(place) if note.digest and not is_converted and digest_of(got) != note.digest else None
 
 
+def _are_items_kept(got: Any, sent: Any, note: Note, place: _Place) -> bool:
+    """Compares a list whose items share one note in a few steps. False means only that they need a closer look."""
+    if not (type(got) is type(sent) is list and len(set(map(type, got))) == 1 and note.each and not note.each.state):
+        return False
+    kind: Any = type(got[0])
+    if not ((table := table_of(kind)) and table.have_forms(got, sent)):
+        return False
+    return not (_other_class(got, sent, note, place) or _other_class(got[0], sent[0], note.each, place))
+
+
+def _spread(note: Note, sent: Any) -> Note:
+    """Gives each item of a list the note that they share."""
+    if note.each is None or type(sent) is not list:
+        return note
+    if note.each.members or note.each.keys:
+        # The work would be the product of the number of items and the length of this note.
+        raise Malformed("the notes after the JSON are malformed")
+    return msgspec.structs.replace(note, members=dict.fromkeys(range(len(sent)), note.each), each=None)
+
+
 def _has_code(note: Note) -> bool:
-    return note.is_watched or any(map(_has_code, note.members.values()))
+    return note.is_watched or any(map(_has_code, [note.each] if note.each else note.members.values()))
 
 
 def _pairs_of_converted_keys(got: Any, sent: Any) -> list[Pair]:

@@ -4,7 +4,9 @@ import collections
 import enum
 import functools
 import pathlib
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Collection, Mapping, Set
+from itertools import chain
+from operator import attrgetter, is_, itemgetter
 from typing import Any, Literal, TypeAlias
 
 import numpy as np
@@ -15,7 +17,7 @@ from .._arrays._device import OnDevice
 from .._arrays._dtypes import Array
 from . import _values
 from ._records import caches_of, reader_of
-from ._type_tree import is_model, is_record, is_root_model
+from ._type_tree import field_names, is_model, is_record, is_root_model
 
 Sort: TypeAlias = Literal["json", "array", "scalar", "list", "set", "dict", "record", "model"]
 """A "json" value equals its form or is an enum. A "scalar", such as a date, needs its annotation to arrive."""
@@ -117,6 +119,56 @@ def are_equal_scalars(value: Any, plain: Any) -> bool:
     if type(value) is list:
         return type(plain) is list and NATIVE.issuperset(map(type, value + plain)) and value == plain
     return type(value) in NATIVE and type(plain) in NATIVE and bool(value == plain)
+
+
+def are_flat(values: list[Any]) -> bool:
+    """Returns true if each value is one of JSON's own scalars or a list of them."""
+    if NATIVE.issuperset(map(type, values)):
+        return True
+    others = [it for it in values if type(it) not in NATIVE]
+    return set(map(type, others)) == {list} and NATIVE.issuperset(map(type, chain.from_iterable(others)))
+
+
+class Table:
+    """Reads all fields of a record or a model in one step. A false result means only that they need a closer look."""
+
+    def __init__(self, kind: Any, names: Collection[str]):
+        self._keys = list(getattr(kind, "__struct_encode_fields__", names))
+        # A model's getters may warn, and a getter with one name returns no tuple.
+        read = (itemgetter if is_model(kind) else attrgetter)(*names)
+        row = read if len(names) > 1 else lambda it: (read(it),)
+        self._row = (lambda it: row(vars(it))) if is_model(kind) else row
+
+    def fields(self, values: list[Any]) -> list[Any]:
+        """The fields of all these instances in one list. It has only `ABSENT` if one of them is missing."""
+        try:
+            return [*chain.from_iterable(map(self._row, values))]
+        except (AttributeError, KeyError):
+            return [ABSENT]
+
+    def has_members_of(self, value: Any, form: Any) -> bool:
+        """Returns true if the fields are the very objects in the dictionary `form`."""
+        try:
+            return type(form) is dict and [*form] == self._keys and all(map(is_, self._row(value), form.values()))
+        except (AttributeError, KeyError):
+            return False
+
+    def have_forms(self, values: list[Any], forms: list[Any]) -> bool:
+        """Returns true if the fields of each instance equal the members of its dictionary in `forms`."""
+        # No dictionary has a key twice, so each has all keys if they have them as often as there are dictionaries.
+        are_dicts = len(values) == len(forms) and set(map(type, forms)) == {dict}
+        if not are_dicts or [*chain.from_iterable(forms)] != self._keys * len(forms):
+            return False
+        ours, theirs = self.fields(values), [*chain.from_iterable(map(dict.values, forms))]
+        return all(map(is_, ours, theirs)) or (are_flat(ours + theirs) and ours == theirs)
+
+
+@functools.lru_cache(maxsize=1024)
+def table_of(kind: Any) -> Table | None:
+    """Returns `None` unless the class is a record or a model whose form is a dictionary with some fields."""
+    sort = sort_of(kind)
+    names = field_names(kind) if sort == "record" else kind.__pydantic_fields__ if sort == "model" else ()
+    return Table(kind, names) if names and not (is_root_model(kind) or _is_array_like(kind)) else None
 
 
 def has_form(value: Any, plain: Any) -> bool:

@@ -21,13 +21,17 @@ from ._members import (
     NATIVE,
     Sort,
     are_equal_scalars,
+    are_flat,
+    attributes_of,
     fields_of,
     has_form,
     label_of,
     pairs_of,
     sort_of,
+    table_of,
 )
 from ._pydantic_models import restorer_of
+from ._records import reader_of
 from ._type_tree import has_hook
 
 ROW = b"\r"
@@ -63,6 +67,8 @@ class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """The digest of a set, or of a value from which a serializer has made another."""
     keys: list[str] = []
     """The labels of a dictionary's keys that need their annotation."""
+    each: "Note | None" = None
+    """Replaces `members` in a list whose items all have this note, which has neither `members` nor `keys`."""
 
 
 _decode = msgspec.json.Decoder(dict[str, Note]).decode
@@ -116,27 +122,28 @@ def _limit(length: int) -> int:
 
 def rows_of(message: bytes) -> list[bytes]:
     line = message.removesuffix(b"\n")
-    return line[len(line.rstrip(b"\r \t")) :].split(ROW)[1:]
+    return line[len(line.rstrip()) :].rpartition(b"\n")[2].split(ROW)[1:]
 
 
 def read(message: bytes) -> dict[str, Note]:
     """Raises `Malformed`. Do not change the result."""
-    bits, end, *_ = *rows_of(message), None, None
-    if not bits or end != b"":
-        return {}
-    if len(bits) <= 2 * _SHORT and (notes := _short_notes(bits)) is not None:
+    blanks = message[len(message.rstrip()) :]
+    if len(blanks) <= 2 * _SHORT and (notes := _short_notes(blanks)) is not None:
         return notes
-    if (notes := _notes_in(bits, _limit(len(message)))) is None:
+    if (notes := _notes_in(blanks, _limit(len(message)))) is None:
         raise Malformed("the notes after the JSON are malformed or too long")
     return notes
 
 
-def _notes_in(bits: bytes, limit: int = _SHORT) -> dict[str, Note] | None:
+def _notes_in(blanks: bytes, limit: int = _SHORT) -> dict[str, Note] | None:
+    bits, end, *_ = *rows_of(blanks), None, None
+    if not bits or end != b"":
+        return {}
     try:
         inflater = zlib.decompressobj()
         text = inflater.decompress(int(bits.translate(_TO_DIGITS), 2).to_bytes(len(bits) // 8), limit)
         return _decode(text) if inflater.eof else None
-    except (zlib.error, msgspec.DecodeError, OverflowError, RecursionError, UnicodeError):
+    except (zlib.error, msgspec.DecodeError, OverflowError, RecursionError, ValueError):
         return None
 
 
@@ -150,13 +157,17 @@ def _of_value(value: Any) -> Note | None:
     if sort in ("json", "array", "scalar"):
         return _note(value, sort, {})
 
+    if kind is list and len(value) > 1 and (each := _of_each(value)):
+        return Note(sort, label_of(kind), each=each)
+
     if kind is collections.defaultdict:
         # The encoder has let it pass, so it has no factory or lies in a model that can make one.
         form = dict(value)
     elif sort != "model":
         form = value if kind is list or kind is dict else _values.simplifier(kind)(value)
     elif restorer_of(kind).dumps_its_fields:
-        form = {name: it for name, it in vars(value).items() if name in kind.__pydantic_fields__}
+        form, fields = vars(value), kind.__pydantic_fields__
+        form = form if form.keys() <= fields.keys() else {name: it for name, it in form.items() if name in fields}
     else:
         message, arrays = _values.encode(value)
         plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
@@ -166,7 +177,28 @@ def _of_value(value: Any) -> Note | None:
     members = {}
     if not NATIVE.issuperset(map(type, items)):
         members = {at: note for at, it in enumerate(items) if type(it) not in NATIVE and (note := _of_value(it))}
+    if sort == "record" and not members and form is getattr(value, "__dict__", None):
+        # Its attributes are exactly its fields.
+        return _of_class(kind)
     return _note(value, sort, members) if members or kind is not list else None
+
+
+@functools.lru_cache(maxsize=1024)
+def _of_class(kind: Any) -> Note:
+    """The note of a record or a model that has neither members with notes nor other state. Do not change it."""
+    return Note(sort_of(kind), label_of(kind), is_watched(kind), module=kind.__module__)
+
+
+def _of_each(items: list[Any]) -> Note | None:
+    """The note that all items share, if they are instances of one class with flat fields and no other state."""
+    kind: Any = type(items[0])
+    if not (table := table_of(kind)) or set(map(type, items)) != {kind}:
+        return None
+    sort = sort_of(kind)
+    if (sort == "model" and not restorer_of(kind).dumps_its_fields) or not are_flat(table.fields(items)):
+        return None
+    has_state = any(map(attributes_of, items)) if sort == "model" else reader_of(kind).may_have_attributes(items)
+    return None if has_state else _of_class(kind)
 
 
 def _of_dumped(value: Any, plain: Any, place: str) -> Note | None:
@@ -200,8 +232,8 @@ def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
     kind: Any = type(value)
     if sort in ("record", "model"):
         # The encoder has refused the attributes of a record without a hook.
-        state = state_of(value) if (watched := is_watched(kind)) or sort == "model" else {}
-        return Note(sort, label_of(kind), watched, members, kind.__module__, state)
+        state = state_of(value) if (note := _of_class(kind)).is_watched or sort == "model" else {}
+        return Note(sort, note.label, note.is_watched, members, note.module, state)
 
     keys = labels_of_keys(value) if sort == "dict" else []
     is_own_form = sort == "json" and (isinstance(value, str | int | float) or not isinstance(value, enum.Enum))

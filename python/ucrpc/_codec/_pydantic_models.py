@@ -62,7 +62,7 @@ class Restorer:
         self.runs_code = self.has_validators or any(map(has_hook, self.classes))
 
         has_privates = any(it.__private_attributes__ for it in self.classes if is_model(it))
-        self.makes_factories = bool(Search(self.tree, lambda it: it.kind is collections.defaultdict))
+        self.makes_factories = bool(Search(self.tree, lambda it: it.kind is collections.defaultdict).nodes)
         """pydantic gives such a field the factory that its annotation suggests, which may not be the sender's."""
         excludes = any(it.get("serialization_exclude") is True or "serialization_exclude_if" in it for it in nodes)
         edits_text = any(it.get(key) is True for it in nodes for key in _EDITS_OF_TEXT)

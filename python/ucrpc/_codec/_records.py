@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import inspect
+import itertools
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -50,6 +51,11 @@ class Reader:
             with contextlib.suppress(AttributeError):
                 others[name] = slot.__get__(value)
         return others
+
+    def may_have_attributes(self, values: list[Any]) -> bool:
+        """Returns false only if `attributes` is empty for all these instances."""
+        names = itertools.chain.from_iterable(map(vars, values)) if self._kind.__dictoffset__ else ()
+        return bool(self._other_slots) or not self._expected.issuperset(names)
 
     def _whole(self, value: Any) -> dict[str, Any]:
         if (others := self.attributes(value)) and not has_hook(self._kind):

@@ -197,7 +197,7 @@ def _fields_of(kind: Any) -> dict[str, Any]:
 
 
 class Search:
-    """Finds the parts of values whose nodes are `wanted`. It visits nothing else, and is false if there are none."""
+    """Finds the parts of values whose nodes are `wanted`. It visits nothing else."""
 
     def __init__(
         self,
@@ -228,12 +228,9 @@ class Search:
             pending += new
         self._visited = self.above | self.nodes
 
-    def __bool__(self) -> bool:
-        return bool(self.nodes)
-
-    def columns(self, value: Any) -> Iterator[tuple[TypeNode, list[Any]]]:
+    def columns(self, value: Any) -> Iterable[tuple[TypeNode, list[Any]]]:
         """All wanted parts of the value, in lists that have one node each."""
-        return self.columns_of([value])
+        return self.columns_of([value]) if self.above or not self.nodes else [(self._root, [value])]
 
     def columns_of(self, roots: list[Any]) -> Iterator[tuple[TypeNode, list[Any]]]:
         """Like `columns`, for many values at once."""

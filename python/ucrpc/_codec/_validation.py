@@ -54,19 +54,22 @@ class Validation:
         self.labels = frozenset(label_of(it.kind) for it in Search(root, _is_class).nodes)
         """Those of the classes in the annotation."""
         self._checks: dict[TypeNode, Callable[[Any], object]] = {}
-        self._constrained = Search(root, self._add_check, False) or None
-        self._text_keys = Search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str))) or None
-        self._records = Search(root, _is_record) or None
-        self._closed = Search(root, lambda it: is_argument and _drops_unknown(it)) or None
-        self._floats = Search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar)) or None
-        self._parsed_keys = Search(root, lambda it: it.keys and it.keys.kind not in (Any, str)) or None
+        self._constrained = _search(root, self._add_check, False)
+        self._text_keys = _search(root, lambda it: it.kind is Any or (it.keys and it.keys.kind in (Any, str)))
+        self._records = _search(root, _is_record)
+        # An instance of exactly this class loses no fields.
+        is_leaf = self._records and not self._records.above and not _may_exclude(root.kind)
+        self._whole = root.kind if is_leaf else None
+        self._closed = _search(root, lambda it: is_argument and _drops_unknown(it))
+        self._floats = _search(root, lambda it: it.kind is float or isinstance(it.kind, typing.TypeVar))
+        self._parsed_keys = _search(root, lambda it: it.keys and it.keys.kind not in (Any, str))
 
         self.watches_sending = bool(self._text_keys or self._records)
         self.watches_receiving = bool(self._constrained or self._closed or self._floats or self._parsed_keys)
 
     def sending(self, value: Any, has_other_keys: bool, classes: tuple[Any, ...]) -> None:
         """Raises `Malformed` if the value would arrive as another. The other arguments come from `_native.encode`."""
-        for node, values in self._records.columns(value) if self._records else ():
+        for node, values in self._records.columns(value) if self._records and type(value) is not self._whole else ():
             self._refuse(_lost_fields(node, values))
 
         if self._text_keys and has_other_keys:
@@ -132,6 +135,11 @@ class Validation:
                 )
                 self._checks[node] = lambda value: adapter.validate_python((value,))
         return node in self._checks
+
+
+def _search(root: TypeNode, wanted: Callable[[TypeNode], object], enters_models: bool = True) -> Search | None:
+    search = Search(root, wanted, enters_models)
+    return search if search.nodes else None
 
 
 def _is_class(node: TypeNode) -> bool:
@@ -271,7 +279,7 @@ def _lost_fields(node: TypeNode, values: list[Any]) -> str | None:
         if _drops_unknown(node) and (unknown := _unknown_field(node, names)):
             return unknown
 
-    if is_model(node.kind) and _may_exclude(node.kind):
+    if _may_exclude(node.kind):
         return _lost_exclusions(it for it in values if isinstance(it, node.kind))
     return None
 
@@ -311,7 +319,7 @@ def _reason(error: Any) -> str:
 
 @functools.lru_cache(maxsize=1024)
 def _may_exclude(kind: Any) -> bool:
-    return any(it.exclude or it.exclude_if for it in kind.model_fields.values())
+    return is_model(kind) and any(it.exclude or it.exclude_if for it in kind.model_fields.values())
 
 
 def _lost_exclusions(models: Iterable[Any]) -> str | None:

@@ -294,6 +294,8 @@ class Converter:
         # pydantic validates a whole list of these models in one call.
         items = typing.get_args(hint) if typing.get_origin(hint) in (list, Sequence) else ()
         self._model = items[0] if items and is_model(items[0]) else None
+        # msgspec would inspect this class for each value, only to pass it to `_restore`.
+        self._is_model = isinstance(parts[0], kinds.CustomType) and is_model(hint)
 
     @functools.cached_property
     def has_hooks(self) -> bool:
@@ -310,7 +312,11 @@ class Converter:
         try:
             if self._model is not None and type(plain) is list and not _fields_with_tensors(self._model):
                 return restorer_of(self._model).restore_list(plain, unset)
-            return convert(plain, self.hint, unset)
+            if not (self._is_model and type(plain) is dict):
+                return convert(plain, self.hint, unset)
+            if not isinstance(model := restore_model(self.hint, plain, unset), self.hint):
+                raise TypeError(f"Expected `{self.hint.__name__}`, got `{type(model).__name__}`")
+            return model
         except IndexError:
             # msgspec takes an array for a mapping, and looks up fields in it.
             raise Malformed("Expected `object`, got an array") from None
