@@ -9,4 +9,5 @@ pub(crate) mod packed;
 pub(crate) mod paths;
 pub(crate) mod references;
 pub(crate) mod scalars;
+pub(crate) mod tokens;
 pub(crate) mod unset;

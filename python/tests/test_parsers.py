@@ -169,3 +169,28 @@ def test_the_encoder_does_not_limit_the_depth() -> None:
     for _ in range(20_000):
         value = [value]
     assert _json.encode(value)[0] == b"[" * 20_001 + b"]" * 20_001
+
+
+@settings(derandomize=True, max_examples=300, deadline=None)
+@given(st.text(st.characters(exclude_categories=())) | st.integers(), st.binary(max_size=2), st.integers(0, 20))
+@example("\ud800", b"", 0)
+@example(0, b"-", 0)
+@example(1 << 63, b"0", 0)
+@example("a", b'""', 2)
+@example(12, b".0", 2)
+def test_the_shortcut_for_tokens_agrees_with_the_general_way(value: str | int, noise: bytes, at: int) -> None:
+    message, other = _json.encode(value)[0], int if type(value) is str else str
+    assert _native.encode_token(value, type(value)) in (message, None if "\\ud" in json.dumps(value) else message)
+    assert _native.encode_token(value, other) is _native.decode_token(_native.Unread(message), other) is None
+    for text in (message, message[:at] + noise + message[at:]):
+        if (token := _native.decode_token(_native.Unread(text), type(value))) is not None:
+            general = _json.decode(text, {})
+            assert (type(token), token) == (type(general), general) and text == text.strip()
+
+
+def test_the_shortcut_for_tokens_takes_only_exact_types() -> None:
+    for value, message in [("", b'""'), ("\n\xe4", '"\\n\xe4"'.encode()), (0, b"0"), (-12, b"-12")]:
+        assert _native.encode_token(value, type(value)) == message
+        assert _native.decode_token(_native.Unread(message), type(value)) == value
+    for other, kind in [(True, int), (http.HTTPStatus.OK, int), (http.HTTPMethod.GET, str), (1, None), (None, None)]:
+        assert _native.encode_token(other, kind) is None

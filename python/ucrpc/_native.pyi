@@ -49,10 +49,12 @@ __all__ = [
     "compile_protos",
     "copy_of",
     "copy_pieces",
+    "decode_token",
     "describe",
     "describe_tensor",
     "encode",
     "encode_metadata",
+    "encode_token",
     "fall_back_to_ucx",
     "find_marks",
     "freeze",
@@ -425,6 +427,8 @@ def encode(
     packs: bool = False,
     is_request: bool = False,
 ) -> tuple[bytes, dict[str, Any], bool, tuple[Any, ...]]: ...
+def encode_token(item: object, kind: type | None) -> bytes | None: ...
+def decode_token(item: Unread, kind: type | None) -> Any: ...
 def text_start(message: bytes) -> int: ...
 def resolve(value: object, message: bytes, arrays: dict[str, Any] | None, max_repeated: float) -> Any: ...
 def names_in(parsed: object) -> set[str]: ...

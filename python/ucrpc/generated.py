@@ -97,7 +97,7 @@ def _parse(data: bytes, kind: type[Q], failure: Callable[[str], RpcError]) -> Q:
     try:
         value = kind.FromString(data)
         # protobuf's Python runtime checks required fields only when it serializes.
-        if _may_lack_fields(kind.DESCRIPTOR) and (missing := cast(Any, value).FindInitializationErrors()):
+        if _may_lack_fields(kind) and (missing := cast(Any, value).FindInitializationErrors()):
             raise DecodeError(f"the required field {missing[0]} is missing")
     except (DecodeError, UnicodeError) as error:
         raise failure(f"the message is no valid {kind.DESCRIPTOR.full_name}: {error}") from None
@@ -105,9 +105,9 @@ def _parse(data: bytes, kind: type[Q], failure: Callable[[str], RpcError]) -> Q:
 
 
 @functools.cache
-def _may_lack_fields(descriptor: Any) -> bool:
+def _may_lack_fields(kind: Any) -> bool:
     """Returns true if a required field is reachable from this message, or could be through an extension."""
-    pending = [descriptor]
+    pending = [kind.DESCRIPTOR]
     seen = set(pending)
     while pending:
         schema = pending.pop()
@@ -150,14 +150,14 @@ class Rpc(Generic[Q, R]):
     def _encode_item(self, item: Item[Q]) -> Encoded:
         return item.SerializeToString() if isinstance(item, self.request) else encode_item(self._encode, item)
 
-    def _decode(self, data: bytes) -> R:
-        return _parse(data, self.response, bad_response)
+    def _encode_response(self, response: object, call: object) -> bytes:
+        return response.SerializeToString() if type(response) is self.response else _serialize(response, self.response)
 
     def _decode_item(self, item: Unread) -> R:
-        return self._decode(item.read())
+        return _parse(item.read(), self.response, bad_response)
 
     def _reply(self, reply: Reply[bytes]) -> Reply[R]:
-        return Reply(self._decode(reply.message), reply._contents, reply._route)
+        return Reply(_parse(reply.message, self.response, bad_response), reply._contents, reply._route)
 
     def _reply_of(self, call: Steps[Reply[bytes]]) -> Steps[Reply[R]]:
         return self._reply((yield from call))
@@ -171,7 +171,7 @@ class Rpc(Generic[Q, R]):
             function,
             is_async(function),
             lambda data: _parse(data, self.request, bad_request),
-            lambda response, _: _serialize(response, self.response),
+            self._encode_response,
             (lambda item: _parse(item.read(), self.request, bad_request)) if self.client_streaming else None,
             self.server_streaming,
             request_types=describe(self.request.DESCRIPTOR),

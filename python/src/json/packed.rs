@@ -19,7 +19,7 @@ use crate::errors::invalid;
 const LONG_LIST: usize = 64;
 
 /// Strings are packed from this many bytes on, and `bytes` below it. Longer `bytes` are arrays, which `into` can receive.
-const LONG_TEXT: usize = 4096;
+pub(super) const LONG_TEXT: usize = 4096;
 
 /// The packed values of a message that is being written.
 #[derive(Default)]

@@ -327,6 +327,8 @@ class Binding:
             raise bad_response(str(error)) from None
 
     def decode_item(self, item: _native.Unread) -> Any:
+        if (token := _native.decode_token(item, self._signature.token)) is not None:
+            return token
         try:
             return self._signature.decode_item(item)
         except Malformed as error:

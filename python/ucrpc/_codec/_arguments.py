@@ -59,6 +59,9 @@ _FIELD = 64
 class Signature:
     """A function whose values arrive as JSON has them. Simple annotations are checked."""
 
+    token: type | None = None
+    """The annotation of the stream's items, if `_native.encode_token` and `_native.decode_token` know it."""
+
     def __init__(self, function: Callable[..., Any]):
         parameters = signature_of(function).parameters.values()
         if any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in parameters):
@@ -180,6 +183,7 @@ class TypedSignature(Signature):
             result = _stream_hints.message_of(result)
         result = Any if result in (typing.NoReturn, typing.Never) else result
         self._result = _Slot(result, f"the result of {title}", is_argument=False)
+        self.token = result if result is str or result is int else None
         self.may_return_arrays = self._result.converter.may_have_arrays
 
         self._parameters = dict(signature_of(function).parameters)

@@ -101,7 +101,7 @@ class _ServedMethod:
         return message
 
     def _encode_item(self, item: Any, call: ServerCall) -> Encoded:
-        return self._signature.encode_item(item, call.reads_packed)
+        return _native.encode_token(item, self._signature.token) or self._signature.encode_item(item, call.reads_packed)
 
 
 class Service(Servable):
