@@ -97,7 +97,7 @@ def _parse(data: bytes, kind: type[Q], failure: Callable[[str], RpcError]) -> Q:
     try:
         value = kind.FromString(data)
         # protobuf's Python runtime checks required fields only when it serializes.
-        if _may_lack_fields(kind) and (missing := cast(Any, value).FindInitializationErrors()):
+        if _may_lack_fields(kind) and (missing := cast(Any, value).FindInitializationErrors()):  # type: ignore[arg-type]
             raise DecodeError(f"the required field {missing[0]} is missing")
     except (DecodeError, UnicodeError) as error:
         raise failure(f"the message is no valid {kind.DESCRIPTOR.full_name}: {error}") from None
@@ -145,7 +145,7 @@ class Rpc(Generic[Q, R]):
             )
 
     def _encode(self, request: Q) -> bytes:
-        return _serialize(request, self.request)
+        return request.SerializeToString() if type(request) is self.request else _serialize(request, self.request)
 
     def _encode_item(self, item: Item[Q]) -> Encoded:
         return item.SerializeToString() if isinstance(item, self.request) else encode_item(self._encode, item)
@@ -226,6 +226,11 @@ class _Starting:
     _download = _exchange = _upload
 
 
+@functools.lru_cache(maxsize=1024)
+def _is_generated(client: Any, function: Any) -> bool:
+    return any(Client in it.__bases__ and vars(it).get(function.__name__) is function for it in client.__mro__)
+
+
 class Client:
     """The base of the generated blocking clients."""
 
@@ -244,10 +249,8 @@ class Client:
 
     def _starter(self, function: Callable[..., Any]) -> Callable[..., Started] | None:
         """The way in which `future` starts a method of this client. A method that a subclass has written has none."""
-        for kind in type(self).__mro__:
-            if vars(kind).get(function.__name__) is function and Client in kind.__bases__:
-                return types.MethodType(function, _Starting(self.channel))
-        return None
+        kind: Any = type(self)
+        return types.MethodType(function, _Starting(self.channel)) if _is_generated(kind, function) else None
 
     def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Item[Q]], options: CallOptions) -> Reply[R]:
         with releasing_arrays:

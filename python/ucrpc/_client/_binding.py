@@ -154,23 +154,23 @@ class Binding:
         packed = _native.pack(arrays) if arrays else None
         if (hooks := self._caller._hooks) is not None:
             return self._hooked(hooks, channel, message, arrays, packed, is_deferred)
-        return self._start(channel, message, arrays, packed, is_deferred, self._options)
+        return self._start(self._options, channel, message, arrays, packed, is_deferred)
 
     def _hooked(self, hooks: Hooks, channel: _native.Channel, *arguments: Any) -> Steps[Any]:
         """Takes the arguments of `_start` except for the options, and gives the call's result."""
         options, interception = hooks.begin(channel, self.path, self._options, self._caller._settings.timeout)
         with interception:
-            call = self._start(channel, *arguments, options=options)  # type: ignore[misc]
+            call = self._start(options, channel, *arguments)
             return self.decode((yield call[0]), call[1]) if isinstance(call, tuple) else (yield from call)
 
     def _start(
         self,
+        options: CallOptions,
         channel: _native.Channel,
         message: bytes,
         arrays: dict[str, Array],
         packed: _native.Packed | None,
         is_deferred: bool,
-        options: CallOptions,
     ) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
         if self._is_bare and (packed or not arrays):
             return channel.call(self.path, message, options, parent(), packed), None
