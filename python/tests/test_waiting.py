@@ -86,7 +86,8 @@ def test_readers_that_are_woken_together_keep_their_variables_and_outlive_an_exi
                 interruptions += 1
     results = [it for it in task.result() if not isinstance(it, SystemExit)]
     assert results == [(number, 2) for number in range(READERS) if number % 10 or not exits]
-    assert interruptions == READERS - len(results)
+    # uvloop raises only one of the exits that come in one iteration.
+    assert bool(interruptions) == exits
 
 
 def test_a_stream_can_be_read_from_one_loop_after_another(address: str) -> None:
