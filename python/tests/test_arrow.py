@@ -285,7 +285,7 @@ LEAVES = {
     "large": pa.array(MAILS, pa.large_string()),
     "view": pa.array(MAILS, pa.string_view()),
     "dictionary": pa.array(MAILS).dictionary_encode(),
-    "ordered views": pa.DictionaryArray.from_arrays(STEPS[:ROWS], pa.array(MAILS, pa.string_view()), ordered=True),
+    "dictionary of views": pa.DictionaryArray.from_arrays(STEPS[:ROWS], pa.array(MAILS, pa.string_view())),
 }
 ZEROS = pa.array([0] * ROWS, pa.int8())
 NESTINGS: dict[str, Callable[[Any], Any]] = {
@@ -324,6 +324,44 @@ def test_a_slice_carries_only_its_own_rows(leaf: str, nesting: str) -> None:
     assert_same([_arrow.read(pa.Table, stream)], [table])
 
 
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_an_ordered_dictionary_stays_whole(nesting: str) -> None:
+    """pandas joins the dictionaries of chunks in the order in which it meets their values."""
+    scale = pa.DictionaryArray.from_arrays(STEPS[:ROWS], MAILS, ordered=True)
+    whole = pa.record_batch({"x": NESTINGS[nesting](scale)})
+    for sent in (whole.slice(900, 2), whole.slice(7, 1), whole.slice(7, 0)):
+        stream = _arrow.write(sent)
+        got = _arrow.read(pa.RecordBatch, stream)
+        assert mails_in(stream) == set(range(ROWS))
+        assert_same([got], [sent])
+        assert nesting != "alone" or got.equals(sent)
+
+
+@pytest.mark.parametrize("nesting", NESTINGS)
+def test_views_from_a_cast_of_short_texts_arrive(nesting: str) -> None:
+    """Exporting them crashes a pyarrow before 25, which the job `oldest` has."""
+    views = pa.array([str(it) for it in range(ROWS)]).cast(pa.string_view())
+    whole = pa.record_batch({"x": NESTINGS[nesting](views), "mail": LEAVES["view"]})
+    for sent in (whole.slice(7, 1), pa.Table.from_batches([whole]).slice(7, 1)):
+        stream = _arrow.write(sent)
+        assert mails_in(stream) == {7}
+        assert_same([_arrow.read(type(sent), stream)], [sent])
+
+
+@pytest.mark.parametrize("nesting", [it for it in NESTINGS if it != "extension"])
+def test_an_extension_type_arrives_with_any_storage(nesting: str) -> None:
+    sent = pa.record_batch({"x": NESTINGS["extension"](NESTINGS[nesting](LEAVES["string"]))})
+    assert_same([_arrow.read(pa.RecordBatch, _arrow.write(sent))], [sent])
+
+
+def test_a_field_inside_a_dictionary_keeps_its_own_metadata() -> None:
+    for unit in (b"m", b"km"):
+        values = pa.array([{"a": 1}], pa.struct([pa.field("a", pa.int8(), metadata={"unit": unit})]))
+        lists = pa.ListArray.from_arrays([0, 1], pa.DictionaryArray.from_arrays([0], values))
+        got = _arrow.read(pa.RecordBatch, _arrow.write(pa.record_batch({"x": lists})))
+        assert got.schema[0].type.value_type.value_type[0].metadata == {b"unit": unit}
+
+
 HIDDEN = np.arange(ROWS) % 3 == 1
 MASKS: dict[str, Callable[[Any], Any]] = {
     "struct": lambda it: pa.StructArray.from_arrays([it], ["a"], mask=pa.array(HIDDEN)),
@@ -349,13 +387,16 @@ def masked(leaf: Any) -> Any:
 
 
 def assert_hidden(column: Any) -> None:
-    whole = pa.record_batch({"x": column})
+    # pyarrow 24 and older misread the nulls in a slice of a sparse union, so the expected rows come from the whole.
+    whole, expected = pa.record_batch({"x": column}), column.to_pylist()
     for rows in (range(ROWS), range(2, 30), range(2, 30), range(1, 2)):
         sent = whole.slice(rows[0], len(rows))
-        for value in (sent, pa.table(sent)):
+        for value in (sent, pa.Table.from_batches([sent])):
             stream = _arrow.write(value)
             assert mails_in(stream) == {it for it in rows if not HIDDEN[it]}
-            assert_same([_arrow.read(type(value), stream)], [value])
+            got = _arrow.read(type(value), stream)
+            assert got.schema.equals(value.schema, check_metadata=True)
+            assert got.equals(value) or got["x"].to_pylist() == expected[rows.start : rows.stop]
 
 
 @pytest.mark.parametrize("nesting", NESTINGS)

@@ -162,6 +162,18 @@ def test_memory_that_other_rows_share_hides_nothing() -> None:
         assert b"secret" not in bytes(_arrow.write(pa.record_batch({"a": hidden, "b": hidden})))
 
 
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [(struct.pack("3i", 0, 3, 7), struct.pack("3i", 0, 3, 200)), (struct.pack("2q", 16, 7), struct.pack("2q", 16, 2))],
+    ids=["offset", "buffer"],
+)
+def test_a_batch_from_a_damaged_file_is_not_read_beyond_its_buffers(right: bytes, wrong: bytes) -> None:
+    batch = pa.record_batch({"x": ["abc", "defg"]})
+    data = bytes(batch.serialize()).replace(right, wrong) + b"neighbour" * 50
+    with pytest.raises(ValueError, match="offsets"):
+        _arrow.write(pa.ipc.read_record_batch(pa.py_buffer(data), batch.schema))
+
+
 def test_an_index_or_a_view_that_is_out_of_bounds_stops_the_sender() -> None:
     view = pa.py_buffer(struct.pack("i4sii", 20, b"aaaa", 0, 1))
     for column in (

@@ -4,7 +4,7 @@
 # python.sh newest-build: after build, installs that wheel in python/target/newest, with the latest libraries. The interpreter is
 #   NEWEST_PYTHON, by default conda-forge's.
 # python.sh newest [ARGUMENT...]: runs the tests there that depend most on the interpreter. With UCRPC_LONG=1, it runs all tests.
-# python.sh oldest [ARGUMENT...]: runs the tests that depend most on NumPy with the oldest one that the wheel allows.
+# python.sh oldest [ARGUMENT...]: runs the tests that depend most on NumPy and pyarrow with the oldest ones that the package allows.
 # python.sh uvloop [ARGUMENT...]: runs the tests of asyncio again, with uvloop in all processes. With UCRPC_LONG=1, it runs all tests.
 # python.sh free-threaded [ARGUMENT...]: after build, installs a wheel for free-threaded Python in python/target/free-threaded, and runs
 #   the tests that need it. The interpreter is FREE_THREADED_PYTHON, by default conda-forge's.
@@ -91,8 +91,10 @@ newest)
 oldest)
     floor=$(sed -n 's/.*"numpy>=\([0-9.]*\)".*/\1/p' pyproject.toml)
     test -d "$out/numpy-$floor" || pip_install --no-compile --no-deps --target "$out/numpy-$floor" "numpy==$floor"
+    arrow=$(sed -n 's/.*needs pyarrow \([0-9]*\) or newer.*/\1/p' ucrpc/_arrays/_arrow.py)
+    test -d "$out/pyarrow-$arrow" || pip_install --no-compile --no-deps --target "$out/pyarrow-$arrow" "pyarrow==$arrow"
     cd tests
-    PYTHONPATH=$out/numpy-$floor exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
+    PYTHONPATH=$out/numpy-$floor:$out/pyarrow-$arrow exec "$bin/pytest" --quiet --numprocesses=2 --dist=worksteal \
         test_arrays.py test_arrow.py test_right_values.py test_typed.py -k 'not shm and not ucx and not unix' "$@"
     ;;
 uvloop)

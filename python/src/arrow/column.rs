@@ -85,6 +85,7 @@ pub(crate) struct Dictionary<'a> {
     /// Its number in the schema's message.
     pub(crate) id: usize,
     pub(crate) has_signed_indices: bool,
+    pub(crate) is_ordered: bool,
     pub(crate) values: Column<'a>,
 }
 

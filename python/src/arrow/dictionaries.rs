@@ -1,4 +1,6 @@
 //! Gives the batches of a stream their dictionaries, with only the values that their rows use.
+//!
+//! An ordered dictionary stays whole. It is the scale of its column, and a receiver cannot put parts of it together in their order.
 
 use std::{borrow::Cow, iter, mem};
 
@@ -51,6 +53,7 @@ fn shared_by<'a>(group: &mut [Body<'a>], column: usize) -> Checked<Body<'a>> {
 
     let mut pieces: Vec<_> = group.iter_mut().map(|body| &mut body.pieces[body.indices[column].piece]).collect();
     let mut used = match width {
+        _ if dictionary.is_ordered => Ok(Rows::of(0..dictionary.values.len)),
         1 => compact::<1>(&mut pieces, count),
         2 => compact::<2>(&mut pieces, count),
         4 => compact::<4>(&mut pieces, count),

@@ -14,6 +14,9 @@ use crate::arrow::{
     numbers::number_at,
 };
 
+/// `ARROW_FLAG_DICTIONARY_ORDERED`.
+const ORDERED: i64 = 1;
+
 /// `ARROW_FLAG_NULLABLE`.
 const NULLABLE: i64 = 2;
 
@@ -50,6 +53,8 @@ pub(crate) struct Exported<'py> {
 
 impl<'py> Exported<'py> {
     pub(crate) fn new(batch: &Bound<'py, PyAny>) -> PyResult<Self> {
+        // The buffers of a batch from a damaged file can be shorter than its lengths and last offsets say. This check reads no rows.
+        batch.call_method0(intern!(batch.py(), "validate"))?;
         let (schema, array) = batch.call_method0(intern!(batch.py(), "__arrow_c_array__"))?.extract()?;
         Ok(Self { schema, array })
     }
@@ -58,6 +63,7 @@ impl<'py> Exported<'py> {
     pub(crate) fn root(&self) -> PyResult<Column<'_>> {
         let (schema, array) = (content(&self.schema, c"arrow_schema")?, content(&self.array, c"arrow_array")?);
         // SAFETY: the capsules' names promise these structs, which stay valid for as long as `self` holds the capsules.
+        // `new` has validated the sizes of their buffers.
         unsafe { column(&*schema.cast(), &*array.cast(), &mut 0) }
     }
 }
@@ -105,8 +111,9 @@ unsafe fn column<'a>(schema: &'a Schema, array: &'a Array, dictionaries: &mut us
         Layout::Fixed(width) => vec![buffer(1, end * width)],
         Layout::List(width) => vec![buffer(1, (end + 1) * width)],
         Layout::ListView(width) => vec![buffer(1, end * width), buffer(2, end * width)],
-        Layout::Sparse(_) => vec![buffer(0, end)],
-        Layout::Dense(_) => vec![buffer(0, end), buffer(1, end * size_of::<i32>())],
+        // A union has no bitmap, but pyarrow 25 and older keep a place for one if it is the storage of an extension type.
+        Layout::Sparse(_) => vec![buffer(pointers.len() - 1, end)],
+        Layout::Dense(_) => vec![buffer(pointers.len() - 2, end), buffer(pointers.len() - 1, end * size_of::<i32>())],
         Layout::Text(width) => {
             let offsets = buffer(1, (end + 1) * width);
             vec![offsets, buffer(2, number_at(offsets, width, end).unwrap_or(0))]
@@ -121,13 +128,15 @@ unsafe fn column<'a>(schema: &'a Schema, array: &'a Array, dictionaries: &mut us
     };
     let has_nulls = layout.has_bitmap() && array.null_count != 0 && len > 0 && !pointers[0].is_null();
 
+    let is_ordered = schema.flags & ORDERED != 0;
     // SAFETY: a dictionary's pointers are null or valid, and those of the children are valid. Each pair describes one array.
     let (dictionary, children) = unsafe {
         let dictionary = schema.dictionary.as_ref().zip(array.dictionary.as_ref()).map(|(schema, array)| {
             let id = *dictionaries;
             *dictionaries += 1;
             let has_signed_indices = matches!(format, "c" | "s" | "i" | "l");
-            column(schema, array, dictionaries).map(|values| Box::new(Dictionary { id, has_signed_indices, values }))
+            let values = column(schema, array, dictionaries);
+            values.map(|values| Box::new(Dictionary { id, has_signed_indices, is_ordered, values }))
         });
         let children = fields.iter().zip(children).map(|(field, child)| column(&**field, &**child, dictionaries));
         (dictionary.transpose()?, children.collect::<PyResult<_>>()?)

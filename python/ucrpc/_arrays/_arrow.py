@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from .. import _native
-from ._arrow_check import validate, validator_for
+from ._arrow_check import lacks_text_buffer, validate, validator_for
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
 
@@ -26,6 +26,10 @@ _MAX_SCHEMA = 64 << 10
 # later.
 _EXTENSION = b"ARROW:extension:"
 
+# Before this version, a cast of short texts to views leaves a buffer out, and exporting the result crashes the process.
+# That is Arrow's issue 49740.
+_EXPORTS_ALL_VIEWS = 25
+
 
 def is_arrow(kind: Any) -> bool:
     """Returns true for the classes `RecordBatch` and `Table`."""
@@ -33,10 +37,15 @@ def is_arrow(kind: Any) -> bool:
     return kind is getattr(pyarrow, "RecordBatch", ()) or kind is getattr(pyarrow, "Table", ())
 
 
+@functools.lru_cache(maxsize=1)
+def _major(version: str) -> int:
+    return int(version.partition(".")[0])
+
+
 def check_version() -> None:
     """pyarrow is no dependency, so pip does not check its version. Old ones unpickle the types that a peer names."""
     version = sys.modules["pyarrow"].__version__
-    if int(version.partition(".")[0]) < 21:
+    if _major(version) < 21:
         raise TypeError(f"Arrow's data needs pyarrow 21 or newer, not {version}: run pip install --upgrade pyarrow")
 
 
@@ -46,8 +55,22 @@ _recent: tuple[tuple[Any, bytes], ...] = ()
 
 def write(value: Any) -> Any:
     """Copies what the rows of a batch or a table show into a buffer. The program may change its columns afterwards."""
-    batches = [value] if type(value) is sys.modules["pyarrow"].RecordBatch else value.to_batches()
+    pyarrow = sys.modules["pyarrow"]
+    batches = [value] if type(value) is pyarrow.RecordBatch else value.to_batches()
+    if _major(pyarrow.__version__) < _EXPORTS_ALL_VIEWS and any(
+        lacks_text_buffer(column) for it in batches for column in it.columns
+    ):
+        batches = _with_all_buffers(value)
     return _native.write_arrow(_message_of(value.schema), batches)
+
+
+def _with_all_buffers(value: Any) -> list[Any]:
+    """Copies the batches through pyarrow's own writer, which makes an empty buffer of a missing one."""
+    pyarrow = sys.modules["pyarrow"]
+    sink = pyarrow.BufferOutputStream()
+    with pyarrow.ipc.new_stream(sink, value.schema) as writer:
+        writer.write(value)
+    return list(pyarrow.ipc.open_stream(sink.getvalue()))
 
 
 def _message_of(schema: Any) -> bytes:
@@ -56,9 +79,16 @@ def _message_of(schema: Any) -> bytes:
         if known.equals(schema, True):
             return message
     message = bytes(schema.serialize())
-    if len(message) <= _MAX_SCHEMA and _EXTENSION not in message:
+    if len(message) <= _MAX_SCHEMA and _EXTENSION not in message and not any(map(_hides_fields, schema.types)):
         _recent = ((schema, message), *_recent[: _SCHEMAS - 1])
     return message
+
+
+def _hides_fields(kind: Any) -> bool:
+    """Returns true if a dictionary's values have fields. Comparing two schemas ignores the metadata of those."""
+    if isinstance(kind, sys.modules["pyarrow"].DictionaryType):
+        return bool(kind.value_type.num_fields)
+    return any(_hides_fields(kind.field(at).type) for at in range(kind.num_fields))
 
 
 def with_schema(items: Any) -> Any:

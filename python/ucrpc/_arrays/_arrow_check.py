@@ -140,10 +140,21 @@ def _children_of(array: Any) -> list[Any]:
     return [array.values] if array.type.num_fields else []
 
 
+def _parts_of(array: Any) -> list[Any]:
+    return [array.dictionary] if isinstance(array, pyarrow().DictionaryArray) else _children_of(array)
+
+
+def lacks_text_buffer(array: Any) -> bool:
+    """Returns true if views anywhere inside have `None` in the place of a buffer with text."""
+    if _is_view(kind := array.type):
+        return any(it is None for it in array.buffers()[2:])
+    return _refers(kind) and any(map(lacks_text_buffer, _parts_of(array)))
+
+
 def _identity(array: Any) -> list[Any]:
     """Equal for two arrays of one type only if they are the same memory. Its length is a measure of its cost."""
     parts = [array.offset, len(array), *(it if it is None else (it.address, it.size) for it in array.buffers())]
-    for it in [array.dictionary] if isinstance(array, pyarrow().DictionaryArray) else _children_of(array):
+    for it in _parts_of(array):
         parts += _identity(it)
     return parts
 

@@ -41,7 +41,7 @@ _UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
 
 # The attributes in which the containers of `collections` keep their items. An `OrderedDict` of torch's `state_dict` has
-# the versions of its modules, which `load_state_dict` needs only to convert old checkpoints.
+# the versions of its modules, which a receiver's `dict` cannot hold. Refusing them would refuse every model.
 _STORAGE: dict[type, set[str]] = {
     collections.UserDict: {"data"},
     collections.UserList: {"data"},

@@ -123,7 +123,8 @@ class Service(Servable):
       The call fails unless the receiver's hooks and defaults make the same blank. A digest of a declared default
       travels for that comparison, so keep secrets out of such defaults.
     - A container of `collections` fails the call if it has attributes, a `maxlen`, or a factory that the receiver's
-      model does not make again. Only the `_metadata` of torch's `state_dict()` is dropped.
+      model does not make again. Only the `_metadata` of torch's `state_dict()` is dropped, as by `dict(state)`.
+      `load_state_dict` then resets the `eps` of quantization's observers, so receive those with `into`.
     - A serializer's output must show each scalar of its input, as text or in base64 or hex. The sender then adds a
       digest of that input, and the call fails unless the receiver's validators make it again.
     - A `SecretStr` raises `TypeError`.

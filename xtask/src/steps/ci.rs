@@ -315,7 +315,7 @@ const PRODUCTS: &[Step] = &[
     },
     Step {
         name: "python",
-        about: "the Python package: lints, types, and pytest with Rust peers, the newest Python, the oldest NumPy, uvloop, a simulated GPU and NIXL; the long form adds fuzzing and models",
+        about: "the Python package: lints, types, and pytest with Rust peers, the newest Python, the oldest NumPy and pyarrow, uvloop, a simulated GPU and NIXL; the long form adds fuzzing and models",
         needs: &[UCX, VENV, PIP, NEWEST_PYTHON, CURL, ETCD, TORCH, CXX, VERBS_UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
