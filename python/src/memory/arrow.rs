@@ -7,7 +7,7 @@ use std::{
     slice,
 };
 
-use pyo3::{exceptions::PyTypeError, ffi, intern, prelude::*};
+use pyo3::{exceptions::PyTypeError, ffi, prelude::*};
 
 use crate::arrow::{
     column::{Column, Dictionary, Layout, VIEW},
@@ -52,10 +52,11 @@ pub(crate) struct Exported<'py> {
 }
 
 impl<'py> Exported<'py> {
+    /// The methods' names are not interned, because `_fork.py` could not fill their cells without pyarrow.
     pub(crate) fn new(batch: &Bound<'py, PyAny>) -> PyResult<Self> {
         // The buffers of a batch from a damaged file can be shorter than its lengths and last offsets say. This check reads no rows.
-        batch.call_method0(intern!(batch.py(), "validate"))?;
-        let (schema, array) = batch.call_method0(intern!(batch.py(), "__arrow_c_array__"))?.extract()?;
+        batch.call_method0("validate")?;
+        let (schema, array) = batch.call_method0("__arrow_c_array__")?.extract()?;
         Ok(Self { schema, array })
     }
 
