@@ -157,6 +157,8 @@ fn a_loop_of_calls_to_a_dead_server_lets_other_tasks_run(bed: &Bed) {
     let server = bed.serve(Arc::<Store>::default().server());
     let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
     let channel = client.caller();
+    // The address is right, because another channel gets an answer there.
+    EchoClient::new(bed.channel(&server).connect_lazy().unwrap()).echo(write(0)).blocking().unwrap();
     channel.block_on(server.shutdown(Duration::ZERO));
     drop(server);
 
