@@ -3,6 +3,7 @@ use std::io::Write;
 use proptest::prelude::*;
 
 use super::*;
+use crate::memory::keep::is_whole_pages;
 use crate::proto::header::MAX_PAYLOAD;
 
 /// Sends `bytes` in pieces of the sizes in `cuts`, which repeat, and reads after each piece.
@@ -238,7 +239,9 @@ fn a_reset_is_reported_as_a_reset() {
 /// Sizes around the thresholds, and others.
 fn sizes() -> impl Strategy<Value = (usize, usize)> {
     let head = prop_oneof![32 => 0..300_usize, 4 => 4090..4100_usize, 4 => 0..20_000_usize, 1 => 98_000..110_000_usize];
-    let body = prop_oneof![4 => Just(0), 6 => 0..600_usize, 2 => 16_380..16_390_usize, 2 => 0..100_000_usize];
+    let pages = (1..4_usize).prop_map(|count| count << 12);
+    let body =
+        prop_oneof![4 => Just(0), 6 => 0..600_usize, 1 => pages, 2 => 16_380..16_390_usize, 2 => 0..100_000_usize];
     (head, body)
 }
 
@@ -277,7 +280,8 @@ proptest! {
 
         let (mut got, mut turn) = (vec![], 0);
         for frame in frames {
-            let direct = frame.body.len() >= 16 << 10 || (plan_all && !frame.body.is_empty());
+            let len = frame.body.len();
+            let direct = len >= 16 << 10 || is_whole_pages(len as u64) || (plan_all && len > 0);
             let choice = cycle[turn % cycle.len()];
             turn += usize::from(direct);
             if !direct || !matches!(choice, Choice::Discard | Choice::LaterRefused) {
