@@ -67,7 +67,7 @@ jobs:
       - if: matrix.part == 'rest'
         run: |
           apt-get update
-          cargo xtask test --ci features instructions tunnel
+          cargo xtask test --ci features instructions swap optimized fuzz tunnel
           cargo xtask test packages elsewhere portable portable-py
       - if: matrix.part == 'main' && github.event_name != 'schedule'
         run: .ci/run

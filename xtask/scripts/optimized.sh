@@ -1,6 +1,6 @@
 #!/bin/sh
 # optimized.sh cargo ARGUMENTS...: runs cargo in target/optimized, with the core crates and their test programs compiled as --release
-# compiles them. Other crates keep the settings of the debug build, so .ci/run can copy them instead of building them again.
+# compiles them. Other crates keep the settings of the debug build, which saves most of the time.
 set -eu
 root=$(cd "$(dirname "$0")/../.." && pwd)
 export CARGO_TARGET_DIR="$root/target/optimized"

@@ -128,12 +128,12 @@ torch)
     "${TORCH_PYTHON:-../target/tools/torch-2.13/bin/python}" -c 'import site; print(*site.getsitepackages(), sep="\n")' \
         >"$("$bin/python" -c 'import site; print(site.getsitepackages()[0])')/torch.pth"
     pip_install --ignore-installed --no-deps "$out"/dist/*.whl
-    pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pyarrow pytest
+    pip_install --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pyarrow pytest pytest-xdist
     "$bin/python" tests/accelerator.py
     ;;
 devices)
     cd tests
-    exec "$out/torch/bin/python" -m pytest --quiet device_tensors.py "$@"
+    exec "$out/torch/bin/python" -m pytest --quiet --numprocesses=2 --dist=worksteal device_tensors.py "$@"
     ;;
 sharded)
     cd tests

@@ -21,7 +21,11 @@ pub(super) const GROUPS: &[Group] = &[
     Group { name: "peers", about: "clients, servers and name services that others wrote", steps: PEERS },
     Group { name: "files", about: "scripts, licences, linking and the manual", steps: FILES },
     Group { name: "products", about: "raft/, python/ and the programs of the last release", steps: PRODUCTS },
-    Group { name: "depth", about: "optimised code, all interleavings, and the fuzz targets", steps: DEPTH },
+    Group {
+        name: "depth",
+        about: "all sequences of events, and all interleavings of the lock-free code",
+        steps: DEPTH,
+    },
 ];
 
 const REST: &[Step] = &[
@@ -250,14 +254,6 @@ const PEERS: &[Step] = &[
         lines: &["cargo test --workspace --test net -- --include-ignored --skip=over_the_lanes_of_ucx_tls"],
         ..STEP
     },
-    Step {
-        name: "swap",
-        about: "one flag swaps tonic in a program and its libraries; the long form also updates all of them first",
-        needs: &[PROTOC],
-        builds: &["sh xtask/scripts/swap-tree.sh locked"],
-        long_adds: &["sh xtask/scripts/swap-tree.sh newest"],
-        ..STEP
-    },
 ];
 
 const FILES: &[Step] = &[
@@ -361,27 +357,9 @@ const PRODUCTS: &[Step] = &[
 
 const DEPTH: &[Step] = &[
     Step {
-        name: "optimized",
-        about: "with optimised core crates: the contract, and the generated conversations with faults; the long form builds all crates with --release",
-        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
-        builds: &[
-            "sh xtask/scripts/optimized.sh cargo test --workspace --test contract --test ordinary --no-run",
-            "sh xtask/scripts/optimized.sh cargo test -p ucrpc-proto --lib -- no_sequence_of _whatever_happens",
-        ],
-        lines: &[
-            "UCRPC_BACKENDS=tcp,shm,ucx-posix sh xtask/scripts/optimized.sh cargo test --workspace --test contract -- \
-             --test-threads=$((2*$(nproc)))",
-            "sh xtask/scripts/optimized.sh cargo test --workspace --test ordinary -- tcp/generated_conversations_keep_the_guarantees",
-            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
-             sh xtask/scripts/optimized.sh cargo test --workspace --test ordinary -- card/generated_conversations",
-        ],
-        long: Long::Runs(&[
-            "UCRPC_LONG=1 UCRPC_BACKENDS=tcp,shm,ucx-posix cargo test --release -p ucrpc --test contract -- \
-             --test-threads=$((2*$(nproc)))",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- tcp/generated_conversations_keep_the_guarantees",
-            "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
-             cargo test --release -p ucrpc --test ordinary -- card/generated_conversations",
-        ]),
+        name: "exhaustive",
+        about: "all sequences of events in the state machines of the protocol",
+        builds: &["sh xtask/scripts/optimized.sh cargo test -p ucrpc-proto --lib -- no_sequence_of _whatever_happens"],
         ..STEP
     },
     Step {
@@ -393,14 +371,6 @@ const DEPTH: &[Step] = &[
                    --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
                    --config profile.dev.debug-assertions=false -- queue::models:: shm::models::",
         ],
-        ..STEP
-    },
-    Step {
-        name: "fuzz",
-        about: "the fuzz targets build; in the long form, each runs under AddressSanitizer for a minute",
-        needs: &[CXX],
-        lines: &["sh xtask/scripts/fuzz.sh build"],
-        long: Long::Runs(&["sh xtask/scripts/fuzz.sh 60"]),
         ..STEP
     },
 ];

@@ -4,8 +4,8 @@ use super::step::{FULL_COUNTS, Long, STEP, Step};
 use crate::need::{
     AARCH64_TARGET, AARCH64_TOOLS, ANY_UCX, CURL, CXX, DISK_TOOLS, DNSMASQ, ETCD, FOREIGN_TARGETS,
     FREE_THREADED_PYTHON, GUEST_KERNEL, GUEST_TOOLS, IPERF, IPROUTE, ISCSI, JQ, LAUNCHERS, MIRI, NAMESPACES,
-    NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, PIP, POSTGRES, REDIS, ROOT, RUNSC, RUST_SOURCES, UCX, VALGRIND, VENV, VERBS,
-    VERBS_HEADERS, VERBS_UCX,
+    NBD_CLIENT, NEW_VERBS_UCX, NFTABLES, PIP, POSTGRES, PROTOC, REDIS, ROOT, RUNSC, RUST_SOURCES, UCX, VALGRIND, VENV,
+    VERBS, VERBS_HEADERS, VERBS_UCX,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -46,6 +46,43 @@ pub(super) const STEPS: &[Step] = &[
             "ulimit -n 11000 && cargo run --release -p instructions --example pick",
         ],
         long_adds: &["UCX_TLS=posix cargo run --release -p instructions --example sharing"],
+        ..STEP
+    },
+    Step {
+        name: "swap",
+        about: "one flag swaps tonic in a program and its libraries; the long form also updates all of them first",
+        needs: &[PROTOC],
+        builds: &["sh xtask/scripts/swap-tree.sh locked"],
+        long_adds: &["sh xtask/scripts/swap-tree.sh newest"],
+        ..STEP
+    },
+    Step {
+        name: "optimized",
+        about: "with optimised core crates: the contract, and the generated conversations with faults; the long form builds all crates with --release",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
+        builds: &["sh xtask/scripts/optimized.sh cargo test --workspace --test contract --test ordinary --no-run"],
+        lines: &[
+            "UCRPC_BACKENDS=tcp,shm,ucx-posix sh xtask/scripts/optimized.sh cargo test --workspace --test contract -- \
+             --test-threads=$((2*$(nproc)))",
+            "sh xtask/scripts/optimized.sh cargo test --workspace --test ordinary -- tcp/generated_conversations_keep_the_guarantees",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+             sh xtask/scripts/optimized.sh cargo test --workspace --test ordinary -- card/generated_conversations",
+        ],
+        long: Long::Runs(&[
+            "UCRPC_LONG=1 UCRPC_BACKENDS=tcp,shm,ucx-posix cargo test --release -p ucrpc --test contract -- \
+             --test-threads=$((2*$(nproc)))",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- tcp/generated_conversations_keep_the_guarantees",
+            "UCRPC_LONG=1 UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card prlimit --memlock=1073741824 \
+             cargo test --release -p ucrpc --test ordinary -- card/generated_conversations",
+        ]),
+        ..STEP
+    },
+    Step {
+        name: "fuzz",
+        about: "the fuzz targets build; in the long form, each runs under AddressSanitizer for a minute",
+        needs: &[CXX],
+        lines: &["sh xtask/scripts/fuzz.sh build"],
+        long: Long::Runs(&["sh xtask/scripts/fuzz.sh 60"]),
         ..STEP
     },
     Step {
