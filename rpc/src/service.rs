@@ -198,6 +198,9 @@ pub enum RegisterError {
     DuplicateFallback,
 }
 
+/// The service that a channel calls in order to be refused, by brpc too. A fallback does not get those calls.
+pub(crate) const NOBODY: &str = "ucrpc.Nobody";
+
 /// The services of a server, found by full name (`package.Service`) or by bare name.
 ///
 /// If several services share a bare name, only their full names find them.
@@ -255,8 +258,9 @@ impl Registry {
     ///
     /// [`Code::ENOSERVICE`] or [`Code::ENOMETHOD`].
     pub fn resolve(&self, service: &str, method: &str) -> Result<(&Arc<dyn Service>, MethodId), Status> {
+        let fallback = || self.fallback.as_ref().filter(|_| service != NOBODY);
         // A service without a package owns its bare name, which is also its full name.
-        let found = self.services.get(service).or_else(|| self.bare.get(service)?.as_ref()).or(self.fallback.as_ref());
+        let found = self.services.get(service).or_else(|| self.bare.get(service)?.as_ref()).or_else(fallback);
         let found = found.ok_or_else(|| match self.bare.get(service) {
             Some(_) => {
                 Status::new(Code::ENOSERVICE, format!("several services are called {service}: use the full name"))

@@ -113,22 +113,6 @@ impl History {
         self.has(Harm::Token, during) && self.calls.iter().any(|call| is_late(call) && call.during.end <= during.end)
     }
 
-    /// Returns true if a new token may have found `call` on a `tcp://` connection whose server had not answered yet.
-    fn may_look_like_brpc(&self, call: &Call, settings: &Settings) -> bool {
-        // An earlier success rules that out, if nothing but this token has made the channel reconnect since.
-        let shows_ucrpc = |earlier: &Call| {
-            let between = earlier.during.start..call.during.start;
-            let has_succeeded = matches!(earlier.end, Some(Ok(()))) && earlier.during.end <= call.during.start;
-            let since = earlier.during.start..call.during.end;
-            has_succeeded
-                && !self.has(Harm::Token, &between)
-                && !self.may_break(&since)
-                && !self.has(Harm::Stop, &since)
-        };
-        let is_known = settings.has_handshake || (settings.max_age.is_none() && self.calls.iter().any(shows_ucrpc));
-        !is_known && self.has(Harm::Token, &call.during)
-    }
-
     pub(crate) fn check(&self, settings: &Settings) {
         for (number, call) in self.calls.iter().enumerate() {
             let runs = self.runs.iter().filter(|run| run.call == number).count();
@@ -191,9 +175,7 @@ impl History {
         let mut latest = 0;
         for Run { call: number, ready } in self.runs.iter().filter(keeps_order) {
             let call = &self.calls[*number];
-            let is_in_order = latest <= *number
-                || self.may_be_passed(&call.during, settings)
-                || self.may_look_like_brpc(call, settings);
+            let is_in_order = latest <= *number || self.may_be_passed(&call.during, settings);
             assert!(is_in_order, "guarantee 3: call {latest} has passed call {number}, {call:?}");
             latest = latest.max(*number);
 

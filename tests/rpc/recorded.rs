@@ -32,6 +32,8 @@ pub const CASES: &[Case] = cases![
     a_recorded_brpc_client_gets_its_answers,
     a_recorded_brpc_server_is_understood,
     an_auto_address_reaches_a_server_of_brpc_and_follows_it_to_ucrpc,
+    a_new_token_does_not_wait_for_a_long_first_call_to_brpc,
+    a_fallback_does_not_get_the_question_for_brpc,
     a_brpc_client_can_open_several_streams_with_one_call,
     a_brpc_client_learns_whether_a_list_is_complete,
     a_list_from_a_brpc_server_ends_as_its_stream_does,
@@ -265,6 +267,35 @@ fn serve_as_brpc(listener: &TcpListener, connections: usize) -> usize {
         }
     }
     runs
+}
+
+fn a_new_token_does_not_wait_for_a_long_first_call_to_brpc(bed: &Bed) {
+    let (listener, channel) = listen(bed);
+    let _first = call(&channel).into_future();
+    let mut old = accept(&listener, b"");
+    channel.set_credentials("new");
+    let second = call(&channel).into_future();
+
+    let fence = read_frame(&mut old).unwrap();
+    let Ok(Step::Prpc(head)) = parse(&fence, &Limits::DEFAULT) else { panic!("no PRPC frame: {fence:?}") };
+    assert_eq!(head.meta.request.unwrap().service_name, "ucrpc.Nobody", "brpc gets an ordinary request");
+    let response = Some(ResponseMeta { error_code: 1002, ..Default::default() });
+    let meta = RpcMeta { response, correlation_id: head.meta.correlation_id, ..RpcMeta::default() };
+    old.write_all(&prpc(&meta, b"", b"")).unwrap();
+
+    assert_eq!(serve_as_brpc(&listener, 1), 1);
+    assert_eq!(channel.block_on(second).unwrap().payload, "brpc");
+}
+
+fn a_fallback_does_not_get_the_question_for_brpc(bed: &Bed) {
+    let server = bed.serve(Server::builder().fallback(Work { seen: Arc::default(), all_streams: false }));
+    let channel = bed.channel(&server).connect_lazy().unwrap();
+    let code = |service| {
+        let method = MethodName::from_static(service, "Do");
+        let call = Call::<_, _, EchoResponse>::new(channel.clone(), method, request("hi".into()));
+        call.blocking().err().map(|status| status.code())
+    };
+    assert_eq!(["any.Other", "ucrpc.Nobody"].map(code), [None, Some(Code::ENOSERVICE)]);
 }
 
 /// Clients keep their addresses when a service moves from brpc to ucrpc.

@@ -16,6 +16,7 @@ pub const CASES: &[Case] = cases![
     a_rolling_restart_under_pipelined_writes_fails_no_call,
     a_refused_write_does_not_run_behind_a_later_one,
     a_write_with_a_new_token_does_not_pass_earlier_ones,
+    a_new_token_keeps_the_order_before_the_first_answer,
     a_loop_of_calls_to_a_dead_server_lets_other_tasks_run,
     the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order,
 ];
@@ -123,7 +124,6 @@ fn a_write_with_a_new_token_does_not_pass_earlier_ones(bed: &Bed) {
     let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
     let channel = client.caller();
     channel.block_on(channel.connected()).unwrap();
-    // Without a handshake, only an answer shows that the server is ucrpc.
     client.echo(write(0)).blocking().unwrap();
 
     let brake = store.brake.lock().unwrap();
@@ -135,6 +135,36 @@ fn a_write_with_a_new_token_does_not_pass_earlier_ones(bed: &Bed) {
 
     channel.block_on(join_all(calls)).into_iter().for_each(|result| drop(result.unwrap()));
     assert_eq!(*store.writes.lock().unwrap(), Vec::from_iter(0..=LAST));
+}
+
+/// Without a handshake, the channel does not know yet that the server is ucrpc.
+fn a_new_token_keeps_the_order_before_the_first_answer(bed: &Bed) {
+    let store = Arc::<Store>::default();
+    let (is_asked, verdict) = (Arc::new(AtomicBool::new(false)), Arc::new(tokio::sync::Semaphore::new(0)));
+    let shared = (is_asked.clone(), verdict.clone());
+    let server = bed.serve(store.server().identify(move |token, _| {
+        let (is_asked, verdict) = shared.clone();
+        async move {
+            if token == "old" {
+                is_asked.store(true, SeqCst);
+                _ = verdict.acquire().await;
+            }
+            Ok(())
+        }
+    }));
+    let client = EchoClient::new(bed.channel(&server).credentials("old").connect_lazy().unwrap());
+    let channel = client.caller();
+
+    let first = client.echo(write(0)).into_future();
+    eventually("the first write waits for its token's check", || is_asked.load(SeqCst));
+    channel.set_credentials("new");
+    let second = client.echo(write(1)).into_future();
+    // This is enough for the second write to start, if the channel lets it leave.
+    std::thread::sleep(Duration::from_millis(200));
+    verdict.add_permits(1);
+
+    channel.block_on(join_all([first, second])).into_iter().for_each(|result| drop(result.unwrap()));
+    assert_eq!(*store.writes.lock().unwrap(), [0, 1]);
 }
 
 fn the_refused_calls_of_one_task_are_retried_if_the_server_keeps_no_order(bed: &Bed) {

@@ -6,12 +6,14 @@ use std::sync::atomic::Ordering;
 use ucrpc_transport::__private::gate::{Change, Facts, Step};
 use ucrpc_transport::__private::outage::Traffic;
 use ucrpc_transport::__private::peer;
+use ucrpc_transport::Frame;
 
 use super::connection::Conn;
+use super::plain;
 use super::send_queue::Lane;
 use super::table::CallTable;
 use crate::call::encode_signal;
-use crate::wire::Signal;
+use crate::wire::{Limits, Signal};
 
 /// The correlation id of the fence. It is the highest, so the fence waits behind all other frames of the send queue.
 pub(super) const FENCE: i64 = i64::MAX;
@@ -34,6 +36,19 @@ impl Conn {
         }
     }
 
+    fn is_known_ucrpc(&self) -> bool {
+        self.is_interim || self.is_ucrpc.load(Ordering::Relaxed)
+    }
+
+    /// A server that has not answered yet may be brpc, so its fence is an ordinary call of a method that nobody has.
+    fn fence(&self) -> Frame {
+        if self.is_known_ucrpc() {
+            return encode_signal(Signal::None, FENCE);
+        }
+        // Without credentials, it fits the limits.
+        plain::question(FENCE, None, &Limits::DEFAULT).unwrap_or_default().into()
+    }
+
     fn facts(&self, calls: &mut CallTable) -> Facts {
         self.streams.watch_last_end();
         let Traffic { has_calls, has_byte_streams, is_ordered, .. } = self.traffic(calls);
@@ -44,7 +59,8 @@ impl Conn {
             has_byte_streams,
             has_senders: true,
             has_waiting_call: queue.is_pooled || !queue.is_empty(),
-            is_ucrpc: self.is_interim || self.is_ucrpc.load(Ordering::Relaxed),
+            // `note` sets `settled` last.
+            is_brpc: self.settled.load(Ordering::Acquire) && !self.is_known_ucrpc(),
             is_silent: peer(&self.sender).is_paused(),
             seems_stalled: calls.stall.is_likely(self.sender.stats().frames_received),
             has_outage_timeout: calls.outage.covers_calls(),
@@ -109,7 +125,7 @@ impl Conn {
         facts.has_senders = calls.gate.is_open() || !self.departures().await_all(calls.admitted());
         let step = calls.gate.review(facts);
         if step == Step::SendFence {
-            calls.queue.push(Lane::Main, FENCE, encode_signal(Signal::None, FENCE));
+            calls.queue.push(Lane::Main, FENCE, self.fence());
         }
         drop(calls);
 

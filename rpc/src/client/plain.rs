@@ -5,16 +5,27 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use ucrpc_transport::{Connection, Error, ErrorKind};
 
 use crate::alarm::until;
 use crate::call::{AttemptMeta, CallOptions, MethodName, encode_attempt};
 use crate::mux::{PROBE_ID, decode_head};
+use crate::service::NOBODY;
 use crate::wire::{Limits, MessageBuf, Meta, Signal};
 use crate::{Code, Status};
 
 /// How long a server may take to answer the question.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Encodes a call of a method that nobody has. Every server that speaks the protocol refuses it. `None` if the credentials exceed the limits.
+pub(super) fn question(correlation_id: i64, credentials: Option<&[u8]>, limits: &Limits) -> Option<Bytes> {
+    let method = MethodName::from_static(NOBODY, "Nothing");
+    let meta = AttemptMeta { correlation_id, authentication_data: credentials, signal: Signal::Hello };
+    let (mut message, options) = (MessageBuf::with_capacity(0, method.len()), CallOptions::default());
+    encode_attempt(&method, &mut message, &options, meta, None, limits).ok()?;
+    Some(message.head().bytes)
+}
 
 /// Waits until a connection without ucrpc's handshake is open, and asks the server for a method that nobody has. Returns
 /// whether the server is ucrpc after all: it may have been starting when it closed the first connection. `None` if it does
@@ -25,12 +36,7 @@ pub(super) async fn ask(
     limits: &Limits,
 ) -> Option<Result<bool, Status>> {
     connection.opened().await.ok()?;
-    // Only a server that speaks the protocol refuses this call.
-    let method = MethodName::from_static("ucrpc.Nobody", "Nothing");
-    let meta = AttemptMeta { correlation_id: PROBE_ID, authentication_data: credentials, signal: Signal::Hello };
-    let (mut message, options) = (MessageBuf::with_capacity(0, method.len()), CallOptions::default());
-    encode_attempt(&method, &mut message, &options, meta, None, limits).ok()?;
-    connection.send(message.head().bytes).await.ok()?;
+    connection.send(question(PROBE_ID, credentials, limits)?).await.ok()?;
     let dispatcher = connection.dispatcher();
     let Some(answer) = until(&dispatcher, Some(Instant::now() + PROBE_TIMEOUT), connection.recv()).await else {
         let text = format!(

@@ -28,8 +28,8 @@ const HOPS: &str = "ucrpc-hops";
 /// The most relays in a row. No honest path is that long, so a call that needs more is going round in a circle.
 const MAX_HOPS: u8 = 8;
 
-/// The services that belong to a connection: tonic's tunnel, and the one with which a channel probes for brpc's protocol.
-const OF_THE_CONNECTION: [&str; 2] = ["ucrpc.Tunnel1", "ucrpc.Nobody"];
+/// The service of tonic's tunnel, which belongs to its connection.
+const TUNNEL: &str = "ucrpc.Tunnel1";
 
 /// A service that passes each call on to a channel. [`Channel::relay`] says what arrives.
 ///
@@ -197,7 +197,7 @@ impl Channel {
 /// Fails if the call in `context` may not be passed on. Otherwise counts this relay in the metadata for the worker.
 fn admit(context: &CallContext, onward: &mut Metadata) -> Result<(), Status> {
     let service = &*context.method().service;
-    if OF_THE_CONNECTION.contains(&service) {
+    if service == TUNNEL {
         return Err(Status::new(Code::ENOSERVICE, format!("a relay does not pass on the service {service}")));
     }
     if context.stream().is_some_and(|offer| !offer.extra_stream_ids.is_empty()) {

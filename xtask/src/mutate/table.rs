@@ -117,8 +117,8 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "no-fence-on-tcp",
         file: "rpc/src/client/gate.rs",
-        from: "self.is_interim || self.is_ucrpc.load(Ordering::Relaxed)",
-        to: "self.is_interim || self.sender.info().is_some_and(|info| info.framing.is_none())",
+        from: "self.settled.load(Ordering::Acquire) && !self.is_known_ucrpc()",
+        to: "!self.is_known_ucrpc()",
         test: GUARANTEES,
     },
     Mutation {

@@ -4,7 +4,7 @@
 //! the *current* one. The next one is a *spare*, which has carried no call, so a better one simply replaces it. Calls that cannot
 //! leave wait in the channel's queue, and belong to no connection.
 //!
-//! The last request of a connection is its *fence*: a frame without a method, which the server refuses in its turn. That answer shows
+//! The last request of a connection is its *fence*: a frame that no handler takes, so the server refuses it in its turn. That answer shows
 //! that all earlier calls have started, and that the messages of byte streams have arrived. The calls need not have ended, so a
 //! channel moves even if it is never idle. [`Gate::is_released`] lists the cases in which a channel moves without that answer.
 
@@ -38,8 +38,8 @@ pub struct Facts {
     pub has_senders: bool,
     /// A call waits in the channel's queue.
     pub has_waiting_call: bool,
-    /// A handshake or a response has shown that the server is ucrpc.
-    pub is_ucrpc: bool,
+    /// A response has shown that the server is not ucrpc.
+    pub is_brpc: bool,
     /// The server is paused or cut off.
     pub is_silent: bool,
     /// The connection has no heartbeats, a call has timed out since its last frame, and the fence has waited in vain for a while.
@@ -161,8 +161,8 @@ impl Gate {
             _ if self.phase == Phase::Leaving => false,
             _ if !facts.may_arrive || !facts.is_ordered => true,
             Change::Redial => true,
-            // The server may be brpc, which answers no fence.
-            Change::Credentials if !facts.is_ucrpc => true,
+            // brpc starts calls in any order.
+            Change::Credentials if facts.is_brpc => true,
             // Without heartbeats, new credentials are a program's only way to leave a stalled connection.
             Change::Credentials if facts.seems_stalled => !facts.has_outage_timeout,
             Change::Credentials | Change::GoAway => facts.is_silent && !facts.has_outage_timeout,

@@ -43,7 +43,7 @@ const BUSY: Facts = Facts {
     has_byte_streams: false,
     has_senders: false,
     has_waiting_call: true,
-    is_ucrpc: true,
+    is_brpc: false,
     is_silent: false,
     seems_stalled: false,
     has_outage_timeout: false,
@@ -71,7 +71,7 @@ fn calls_do_not_wait_for_an_idle_connection_nor_after_a_forced_change_for_a_sile
         assert_eq!(first_step(change, Facts { may_arrive: false, ..BUSY }), Step::Pass);
         assert_eq!(first_step(change, silent), Step::Pass);
     }
-    assert_eq!(first_step(Change::Credentials, Facts { is_ucrpc: false, ..BUSY }), Step::Pass);
+    assert_eq!(first_step(Change::Credentials, Facts { is_brpc: true, ..BUSY }), Step::Pass);
 }
 
 #[test]

@@ -238,7 +238,7 @@ impl World {
             has_byte_streams: conn.has_byte_stream,
             has_senders: conn.admitted.is_some(),
             has_waiting_call: !self.queue.is_empty(),
-            is_ucrpc: self.settings.is_ucrpc,
+            is_brpc: !self.settings.is_ucrpc,
             is_silent: conn.is_silent(),
             seems_stalled: conn.fault == Some(Fault::Stalled) && conn.gate.is_fenced(),
             has_outage_timeout: self.settings.has_outage_timeout,
