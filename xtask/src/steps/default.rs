@@ -17,7 +17,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "unit",
         about: "the unit tests of the libraries",
-        // The exhaustive tests take half a minute in a debug build, so the step `exhaustive` runs them.
+        // The exhaustive tests take half a minute in a debug build, so the step `exhaustive` optimises them.
         lines: &["cargo test --workspace --lib --no-fail-fast -- --skip=ucx:: \
                   --skip=_whatever_happens --skip=no_sequence_of"],
         long_adds: &[PROGRAMS_UNIT_TESTS],
