@@ -263,7 +263,8 @@ def test_a_value_arrives_equal_or_is_refused_and_its_sender_stays_as_it_was() ->
                 assert not must_arrive or outline(got[0]) == before, f"seed {seed}"
                 outcomes[must_arrive, bool(got)] += 1
 
-    assert len(outcomes) == 3 and min(outcomes.values()) > SEEDS / 2
+    # The rarest outcome, a value that arrives although it may be refused, comes about once in two seeds.
+    assert len(outcomes) == 3 and min(outcomes.values()) > SEEDS / 3
     assert runs.keys() == {"hook", "validator", "factory"}
 
 
