@@ -316,13 +316,71 @@ def test_a_pinned_tensor_is_filled_on_every_way_out(size):
     assert holds(torch.frombuffer(bytearray(data), dtype=torch.float32), value)
 
 
-def test_only_the_send_of_a_pinned_tensor_waits_for_a_kernel_and_it_stops_no_loop(size):
-    pinned, target = torch.ones(N).pin_memory(), torch.zeros(N).pin_memory()
+@pytest.mark.parametrize(
+    "view", [torch.Tensor.numpy, lambda it: it.numpy().view("u1")[4:].view("f4"), lambda it: memoryview(it.numpy())]
+)
+def test_any_view_of_pinned_memory_leaves_when_it_is_filled(view, size):
+    service = ucrpc.Service("test.Pinned")
+
+    @service.method
+    def echo(x, value: int):
+        return x, view(on_its_way_to_the_host(value))
+
+    @service.raw
+    def added(message, cx):
+        cx.send({"x": view(on_its_way_to_the_host(int(message))), "echo": cx.arrays["x"]})
+        return b""
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        one, other = next(fresh), next(fresh)
+        got = channel.bind(echo)(view(on_its_way_to_the_host(one)), other)
+        assert holds(got[0], one) and holds(got[1], other)
+
+        one, other = next(fresh), next(fresh)
+        reply = channel.call("test.Pinned/added", b"%d" % one, send={"x": view(on_its_way_to_the_host(other))})
+        assert holds(reply.arrays["x"], one) and holds(reply.arrays["echo"], other)
+
+
+@pytest.mark.parametrize("view", [torch.Tensor.detach, torch.Tensor.numpy])
+def test_a_receive_overwrites_no_pinned_memory_that_a_queued_copy_still_reads(view, size):
+    service, pinned = ucrpc.Service("test.Pinned"), torch.zeros(N).pin_memory()
+
+    @service.method(into=lambda: {"x": view(pinned)})
+    def put(x: torch.Tensor) -> None:
+        pass
+
+    @service.method
+    def get(value: int) -> torch.Tensor:
+        return torch.full([N], float(value))
+
+    @service.raw
+    def block(message, cx):
+        cx.send(attachment=get(int(message)))
+        return b""
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        for receive in (
+            lambda it: channel.bind(put)(get(it)),
+            channel.bind(get, into={"result": view(pinned)}),
+            lambda it: channel.call("test.Pinned/block", b"%d" % it, into=view(pinned)),
+        ):
+            pinned.fill_(old := next(fresh))
+            with another_stream(LAST):
+                copy = fill_late(full(1, LAST), 0).copy_(pinned, non_blocking=True)
+            receive(new := next(fresh))
+            torch.accelerator.synchronize(LAST)
+            assert holds(copy, old) and holds(pinned, new)
+
+
+def test_only_pinned_memory_on_the_host_waits_for_a_kernel_and_it_stops_no_loop(size):
+    pinned, target = torch.ones(N).pin_memory(), torch.zeros(N)
 
     async def main():
         channel = ucrpc.AsyncChannel(engine.address, timeout=PATIENCE)
         with pytest.raises(ucrpc.DeadlineExceeded, match="on a device"):
             await channel.proxy(Engine, NAME, timeout=0.05).load({"w": pinned})
+        with pytest.raises(ucrpc.DeadlineExceeded, match="on a device"):
+            await channel.proxy(Engine, NAME, timeout=0.05, into={"w": pinned}).weights()
         await channel.proxy(Engine, NAME).load({"w": torch.full([N], 2.0)})
         await channel.proxy(Engine, NAME, into={"w": target}).weights()
 

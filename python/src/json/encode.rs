@@ -25,7 +25,11 @@ use super::{
     scalars::{exactly, write_number_or_constant, write_string},
     unset::UnsetField,
 };
-use crate::{callback, errors::invalid, memory::device::DeviceArray};
+use crate::{
+    callback,
+    errors::invalid,
+    memory::{device::DeviceArray, spans::is_foreign},
+};
 
 /// This white space begins a request without packed values whose caller reads them in the result.
 const READS_PACKED: &[u8] = b"\r\t";
@@ -38,6 +42,10 @@ const MAX_REPLACEMENTS: usize = 8;
 
 pub(crate) static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 pub(crate) static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+fn to_array<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+    callback::call(TO_ARRAY.import(value.py(), "ucrpc._arrays._ndarrays", "to_array")?, (value,))
+}
 
 /// The exception for a value that would arrive as another.
 fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {
@@ -132,13 +140,14 @@ impl<'py> Encoder<'py> {
         } else if let Some(tuple) = exactly::<PyTuple>(value) {
             self.text.push(b'[');
             self.enter(Rest::Tuple(tuple.iter()), origin)
-        } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?)
-            || value.is_instance_of::<DeviceArray>()
-        {
+        } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
+            // An array that has replaced another value comes from `to_array`.
+            let array = if replaced == 0 && is_foreign(value)? { &to_array(value)? } else { value };
+            self.refer(ARRAY, array, origin)
+        } else if value.is_instance_of::<DeviceArray>() {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
-            let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays._ndarrays", "to_array")?, (value,))?;
-            self.refer(BYTES, &array, origin)
+            self.refer(BYTES, &to_array(value)?, origin)
         } else if replaced < MAX_REPLACEMENTS {
             let simpler = self.simplify(value)?;
             self.begin(&simpler, origin, replaced + 1)

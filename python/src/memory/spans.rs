@@ -8,10 +8,11 @@ use pyo3::{
     intern,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyDict, PyString},
+    types::{PyBytes, PyDict, PyString},
 };
 
 use super::{
+    buffer::Buffer,
     device::{self, DeviceArray},
     export::View,
     footprint::{self, Block},
@@ -24,10 +25,21 @@ use crate::{
 };
 
 static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static HAS_PINNED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 /// The name of a dtype on the wire. Raises `TypeError` if it cannot travel.
 pub(crate) fn wire_name<'py>(dtype: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     callback::call(NAME_OF.import(dtype.py(), "ucrpc._arrays._dtypes", "name_of")?, (dtype,))
+}
+
+/// Returns true if an array of NumPy shows the memory of another library, which may have pinned it for a device's copies.
+pub(crate) fn is_foreign(array: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let py = array.py();
+    let (ndarray, mut owner) = (NDARRAY.import(py, "numpy", "ndarray")?, array.clone());
+    while owner.get_type().is_subclass(ndarray.cast()?)? {
+        owner = owner.getattr(intern!(py, "base"))?;
+    }
+    Ok(!(owner.is_none() || owner.is_exact_instance_of::<Buffer>() || owner.is_exact_instance_of::<PyBytes>()))
 }
 
 /// Where the bytes of an array are.
@@ -67,6 +79,10 @@ struct Builder<'py> {
     /// The dtype of the last array. The next one mostly has the same.
     last: Option<Dtype<'py>>,
     are_targets: bool,
+    /// The program has just passed the arrays, so its queued copies may still be filling them.
+    are_new: bool,
+    /// The targets for which [`is_foreign`] holds.
+    foreign: Vec<Bound<'py, PyAny>>,
 }
 
 impl<'py> Builder<'py> {
@@ -95,6 +111,9 @@ impl<'py> Builder<'py> {
             if self.are_targets && !view.is_writable() {
                 return Err(invalid(format!("into[{}] is read-only", name.repr()?)));
             }
+            if self.are_targets && is_foreign(&array)? {
+                self.foreign.push(array.clone());
+            }
             let elements = view.elements();
             let is_packed = has_wire_order && elements.are_contiguous();
             (elements, if is_packed { Place::Packed(view) } else { Place::Scattered })
@@ -118,7 +137,8 @@ impl<'py> Builder<'py> {
         mut value: Bound<'py, PyAny>,
     ) -> PyResult<()> {
         let py = arrays.py();
-        if !value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
+        let is_array = value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?);
+        if !is_array || (self.are_new && is_foreign(&value)?) {
             let to_array = TO_ARRAY.import(py, "ucrpc._arrays._ndarrays", "to_array")?;
             value = callback::call(to_array, (value, self.are_targets))?;
             arrays.set_item(name, &value)?;
@@ -126,9 +146,13 @@ impl<'py> Builder<'py> {
         self.add(name.clone(), value)
     }
 
-    fn finish(self, arrays: Bound<'py, PyDict>) -> Spans {
+    fn finish(self, arrays: Bound<'py, PyDict>) -> PyResult<Spans> {
         let size = self.spans.iter().fold(0, |size: usize, span| size.saturating_add(span.len));
-        Spans { list: self.spans, arrays: arrays.unbind(), size }
+        let has_pinned = !self.foreign.is_empty() && {
+            let has_pinned = HAS_PINNED.import(arrays.py(), "ucrpc._arrays._device", "has_pinned")?;
+            callback::call(has_pinned, (self.foreign,))?.is_truthy()?
+        };
+        Ok(Spans { list: self.spans, arrays: arrays.unbind(), size, has_pinned })
     }
 }
 
@@ -141,6 +165,9 @@ pub(crate) struct Spans {
     /// The bytes that all of them have on the wire.
     #[pyo3(get)]
     size: usize,
+    /// These are targets, and one is in pinned memory, which a device's queued copies may still use.
+    #[pyo3(get)]
+    has_pinned: bool,
 }
 
 impl Spans {
@@ -156,7 +183,7 @@ impl Spans {
             named.set_item(index, &array)?;
             builder.add(index.into_pyobject(py)?.into_any(), array)?;
         }
-        Bound::new(py, builder.finish(named))
+        Bound::new(py, builder.finish(named)?)
     }
 
     /// The addresses of each array that has elements, with its index.
@@ -168,13 +195,15 @@ impl Spans {
 #[pymethods]
 impl Spans {
     /// Raises `TypeError` for a value that cannot travel. With `are_targets`, it raises `ValueError` for one that cannot be filled.
+    /// With `are_new`, `to_array` also sees the arrays of NumPy that may be pinned.
     #[new]
-    #[pyo3(signature = (values, are_targets = false))]
-    fn new(values: &Bound<'_, PyDict>, are_targets: bool) -> PyResult<Self> {
+    #[pyo3(signature = (values, are_targets = false, are_new = false))]
+    fn new(values: &Bound<'_, PyDict>, are_targets: bool, are_new: bool) -> PyResult<Self> {
         let py = values.py();
         // Other threads may change the program's dictionary during a conversion.
         let arrays = values.copy()?;
-        let mut builder = Builder { spans: Vec::with_capacity(arrays.len()), last: None, are_targets };
+        let mut builder =
+            Builder { spans: Vec::with_capacity(arrays.len()), are_targets, are_new, ..Builder::default() };
 
         for (name, value) in &arrays {
             if !name.is_instance_of::<PyString>() {
@@ -187,7 +216,7 @@ impl Spans {
                 other => other?,
             }
         }
-        Ok(builder.finish(arrays))
+        builder.finish(arrays)
     }
 
     fn __len__(&self) -> usize {
@@ -204,6 +233,12 @@ impl Spans {
     #[getter]
     fn on_devices(&self) -> Vec<&Py<PyAny>> {
         self.list.iter().filter(|span| matches!(span.place, Place::Device)).map(|span| &span.array).collect()
+    }
+
+    /// True if a device may still be using the memory of these targets.
+    #[getter]
+    fn are_shared_with_device(&self) -> bool {
+        self.has_pinned || self.list.iter().any(|span| matches!(span.place, Place::Device))
     }
 
     /// Groups the names of arrays that may overlap. Slices that differ in an index of one array are in no group.

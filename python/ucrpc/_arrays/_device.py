@@ -1,5 +1,6 @@
 """torch's tensors on a GPU or another accelerator. `_gpu/_staging.py` moves their bytes."""
 
+import ctypes
 import sys
 import types
 from collections.abc import Iterable
@@ -57,19 +58,38 @@ def inherit(index: int) -> None:
         torch().accelerator.set_device_index(index)
 
 
-def streams_that_may_fill(value: Any) -> list[Any]:
-    """For a pinned tensor, this thread's current streams that have work left.
+def _is_pinned(array: Array) -> bool:
+    """Asks the driver about the address, so it does not matter how the program has made an array of that memory."""
+    if array.size == 0:
+        return False
+    first = ctypes.c_char.from_address(array.__array_interface__["data"][0])
+    return bool(torch().frombuffer(first, dtype=torch().uint8).is_pinned())
 
-    Only pinned memory is written after `copy_` has returned. A tensor does not tell from which device, so all count.
-    """
-    if not _is_tensor(value) or (kind := _started_accelerator()) is None or not value.is_pinned():
-        return []
 
+def started_devices() -> list[Any]:
+    """Those that may be copying from or to pinned memory, which does not tell for which of them it is meant."""
+    kind = _started_accelerator()
     indices: Iterable[int] = range(torch().accelerator.device_count())
     if kind.type == "cuda":
-        # A query would make a context on a GPU that the program has not used.
+        # Any other question would make a context on a GPU that the program has not used.
         indices = filter(torch()._C._cuda_hasPrimaryContext, indices)
-    return [it for it in map(torch().accelerator.current_stream, indices) if not it.query()]
+    return [torch().device(kind.type, it) for it in indices]
+
+
+def streams_that_may_fill(array: Array) -> list[Any]:
+    """For pinned memory, this thread's current streams that have work left. No other is written after `copy_`."""
+    if "torch" not in sys.modules or _started_accelerator() is None or not _is_pinned(array):
+        return []
+    return [it for it in map(torch().accelerator.current_stream, started_devices()) if not it.query()]
+
+
+def has_pinned(targets: list[Array]) -> bool:
+    """For `_native.Spans`."""
+    global in_use
+    if _started_accelerator() is None or not any(map(_is_pinned, targets)):
+        return False
+    in_use = True
+    return True
 
 
 def new_stream(device: Any) -> Any:

@@ -20,8 +20,14 @@ ArrayLike: TypeAlias = (
 
 def to_array(value: Any, is_target: bool = False) -> Array:
     """An array that shares the memory of `value`, or an `OnDevice` in its place."""
-    if type(value) is np.ndarray:
-        return value
+    array = value if type(value) is np.ndarray else _converted(value)
+    if is_target or type(value) is bytes or array.base is None:
+        return array
+    streams = streams_that_may_fill(array)
+    return cast(Array, Unfilled(array, streams)) if streams else array
+
+
+def _converted(value: Any) -> Array:
     if isinstance(value, np.ndarray | np.generic):
         if hasattr(value, "mask"):
             raise TypeError("a masked array would lose its mask: send its data and its mask as two arrays")
@@ -35,21 +41,16 @@ def to_array(value: Any, is_target: bool = False) -> Array:
             return cast(Array, value)
         if not hasattr(value, "__dlpack__"):
             raise TypeError(f"{type(value).__name__} has neither the buffer protocol nor DLPack") from None
-    if is_on_device(value):
-        return cast(Array, OnDevice(value))
-
-    on_host = _dlpack.to_array(value)
-    streams = [] if is_target else streams_that_may_fill(value)
-    return cast(Array, Unfilled(on_host, streams)) if streams else on_host
+    return cast(Array, OnDevice(value)) if is_on_device(value) else _dlpack.to_array(value)
 
 
 def to_spans(values: Mapping[str, ArrayLike], are_targets: bool = False) -> _native.Spans:
     """Applies `to_array` to each value. Raises unless all can travel, or for `are_targets`, be filled."""
-    if type(values) is dict:
-        return _native.Spans(values, are_targets)
-    if not isinstance(values, Mapping):
-        raise TypeError(f'arrays have names, as in {{"x": x}}, but this is a {type(values).__name__}')
-    return _native.Spans(dict(values.items()), are_targets)
+    if type(values) is not dict:
+        if not isinstance(values, Mapping):
+            raise TypeError(f'arrays have names, as in {{"x": x}}, but this is a {type(values).__name__}')
+        values = dict(values.items())
+    return _native.Spans(values, are_targets, not are_targets)
 
 
 def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:

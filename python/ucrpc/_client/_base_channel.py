@@ -153,7 +153,7 @@ class Caller:
             yield from options.payload.to_host(check)
             _, options.send = options.payload.parts(None)
         if into := into or options.into:
-            yield from _staging.wait_for_readers(into.on_devices, check)
+            yield from _staging.wait_for_readers(into, check)
         self._shorten(options, time.monotonic() - start, streams)
 
     def _timeout(self, options: Prepared) -> float | None:

@@ -183,7 +183,7 @@ class Binding:
         request = None
         # A call in pieces takes no packed arrays.
         if arrays and (packed is None or downloads):
-            request, packed = Outgoing(arrays), None
+            request, packed = Outgoing(_native.Spans(arrays)), None
             if is_deferred and not self._lends:
                 request.detach()
 
@@ -261,7 +261,7 @@ class Binding:
         upload, on_devices = None, request.on_devices if request else []
         if request is not None and opening.payload is None:
             upload = Writer(message, request.spans, self._caller._settings.max_message, "channel")
-        if on_devices or (into and into.on_devices):
+        if on_devices or (into and into.are_shared_with_device):
             yield from self._caller._stage(opening, served, sources=on_devices if upload else (), into=into)
 
         sender, chunks = _native.pipe()

@@ -32,9 +32,9 @@ def wait_for_writers(sources: Iterable[object], check: Check) -> Steps[None]:
     yield from _wait([_copiers.waiters(it.device).for_stream(it) for it in streams], check)
 
 
-def wait_for_readers(targets: Iterable[object], check: Check) -> Steps[None]:
-    """Waits for the whole devices of these tensors, because nobody knows which streams still use them."""
-    devices = {it.device for it in _device.among(targets)}
+def wait_for_readers(targets: _native.Spans, check: Check) -> Steps[None]:
+    """Waits for whole devices, because nobody knows which streams still use these tensors or this pinned memory."""
+    devices = {it.device for it in targets.on_devices}.union(_device.started_devices() if targets.has_pinned else ())
     yield from _wait([_copiers.waiters(it).for_device() for it in devices], check)
 
 

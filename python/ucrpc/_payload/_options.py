@@ -10,7 +10,7 @@ import numpy as np
 from .. import _native
 from .._arrays import _device, _layout
 from .._arrays._dtypes import Array
-from .._arrays._ndarrays import ArrayLike
+from .._arrays._ndarrays import ArrayLike, to_spans
 from .._core import _metadata
 from .._core._file import File
 from ._outgoing import Outgoing
@@ -165,7 +165,7 @@ class Prepared:
             else:
                 self.source_file = attachment._for_reading()
         if send is not None:
-            payload = Outgoing(send, copies_regions=is_deferred)
+            payload = Outgoing(to_spans(send), copies_regions=is_deferred)
             payload.is_plain = attachment is not None
             if is_deferred:
                 payload.detach()
@@ -204,7 +204,7 @@ class Prepared:
 
     def has_devices(self) -> bool:
         """If so, the call needs `Caller._stage` and `receive_response`."""
-        return bool(_device.among(self.send) or (self.into and self.into.on_devices))
+        return bool(_device.among(self.send) or (self.into and self.into.are_shared_with_device))
 
     def has_landed(self, description: str | None, length: int) -> bool:
         """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""

@@ -16,7 +16,7 @@ class Outgoing:
 
     __slots__ = ("_copies_regions", "_spans", "arrays", "is_plain", "lent")
 
-    def __init__(self, lent: Mapping[str, ArrayLike] | None = None, copies_regions: bool = False):
+    def __init__(self, lent: _native.Spans | None = None, copies_regions: bool = False):
         """Without `copies_regions`, the program keeps a `Region` unchanged while its arrays leave."""
         self._copies_regions = copies_regions
         self._spans: _native.Spans | None = None
@@ -28,9 +28,8 @@ class Outgoing:
         if lent is not None:
             self.lend(lent)
 
-    def lend(self, values: Mapping[str, ArrayLike]) -> None:
+    def lend(self, spans: _native.Spans) -> None:
         """Adds arrays without a copy. The program must not change them until they have left, or `detach` has run."""
-        spans = _ndarrays.to_spans(values)
         self._spans = None if self.arrays else spans
         self.arrays |= spans.arrays
         self.lent |= spans.arrays

@@ -45,7 +45,7 @@ def to_buffer(into: Any) -> _native.Spans:
         raise ValueError("into is read-only")
     if not target.flags.c_contiguous:
         raise ValueError("into must be contiguous to receive an attachment")
-    return _native.Spans({PLAIN: target.reshape(-1).view(np.uint8)})
+    return _native.Spans({PLAIN: target.reshape(-1).view(np.uint8)}, are_targets=True)
 
 
 def match(into: _native.Spans, forms: _native.Forms, message: bytes, what: str, parsed: Any) -> list[str]:

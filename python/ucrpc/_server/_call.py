@@ -150,7 +150,7 @@ class ServerCall(Received):
             self.response = {}, Outgoing(None, self.permit is not None)
         if result := self.result:
             self.result = None
-            self.response[1].lend(result)
+            self.response[1].lend(_native.Spans(result))
         return self.response
 
     def detach(self, item: Encoded) -> Encoded:

@@ -104,8 +104,8 @@ class Destination:
             call.claim = await self._claim(targets, call, runner)
             call.request.note_claim(call.claim.id)
             await runner.acquire(call.claim, call.request, self._owner)
-            if request.device:
-                await runner.transfer(_staging.wait_for_readers(targets.on_devices, call.check_awaited))
+            if targets.are_shared_with_device:
+                await runner.transfer(_staging.wait_for_readers(targets, call.check_awaited))
                 check_alive(call.request)
 
         if permit is not None:

@@ -247,7 +247,7 @@ class Handler:
             await runner.transfer(call.to_host(self.is_async))
 
     async def _item_to_host(self, parts: list[Any], call: ServerCall, runner: Runner) -> list[Any]:
-        item = Outgoing({str(at): it for at, it in enumerate(parts)})
+        item = Outgoing(_native.Spans({str(at): it for at, it in enumerate(parts)}))
         if self.is_async:
             # Other tasks run meanwhile, and may change the item.
             item.detach()

@@ -166,7 +166,7 @@ def expandable_segments(setup: Setup) -> None:
 
 @_check()
 def pinned(setup: Setup) -> None:
-    """The result of x.to("cpu", non_blocking=True) leaves when the GPU has filled it."""
+    """The result of x.to("cpu", non_blocking=True) leaves when it is filled, and a pinned `into` waits too."""
 
     def late(length: int, value: int) -> torch.Tensor:
         on_device = torch.empty(length, device=setup.device).fill_(value)
@@ -181,6 +181,13 @@ def pinned(setup: Setup) -> None:
             call = future(echo(), {"x": late(length, 2)})
             _expect(_equals(call.result()["x"], 2), "the argument of a future has left too early")
             _expect(_equals(result()(length, 3), 3), "a handler's result has left too early")
+            _expect(_equals(echo()({"x": late(length, 4).numpy()})["x"], 4), "a view of NumPy has left too early")
+
+            target = torch.full((length,), 5.0).pin_memory()
+            _keep_busy(setup)
+            copy = target.to(setup.device, non_blocking=True)
+            echo(into={"x": target})({"x": torch.full((length,), 6.0)})
+            _expect(_equals(copy, 5), "a receive has overwritten pinned memory that a copy was yet to read")
 
 
 @_check()
