@@ -47,6 +47,19 @@ class Engine:
     def load_and_read(self, state: dict[str, Array]) -> set[int]:
         return set(self.own.read())
 
+    def load_twice(self, state: dict[str, Array], allows: bool) -> set[int]:
+        return Engine.reload(self, allows)
+
+    def load_and_start(self, state: dict[str, Array]) -> set[int]:
+        with ucrpc.context().allow_loads():
+            self.loading = ucrpc.future(self.own.load_slowly, model(7))
+            until(lambda: "load_slowly" in self.begun)
+        return steps_in(self.state)
+
+    def load_slowly(self, state: dict[str, Array]) -> None:
+        self.begun.append("load_slowly")
+        assert self.released.wait(PATIENCE)
+
     def read(self, mark: str = "read") -> set[int]:
         self.begun.append(mark)
         return steps_in(self.state)
@@ -122,6 +135,9 @@ class AsyncEngine(Engine):
     async def load_and_read(self, state: dict[str, Array]) -> set[int]:  # type: ignore[override]
         return await asyncio.to_thread(super().load_and_read, state)
 
+    async def load_twice(self, state: dict[str, Array], allows: bool) -> set[int]:  # type: ignore[override]
+        return await self.reload(allows)
+
     async def read(self, mark: str = "read") -> set[int]:  # type: ignore[override]
         return super().read(mark)
 
@@ -182,7 +198,9 @@ def serving(
     kind: str, state: dict[str, Array] | None = None, **options: Any
 ) -> Iterator[tuple[Engine, Any, ucrpc.Server]]:
     engine = (Engine if kind == "plain" else AsyncEngine)(state or model(0))
-    into = dict.fromkeys(["load", "load_and_read"], lambda: {"state": engine.state})
+    into = dict.fromkeys(
+        ["load", "load_and_read", "load_twice", "load_and_start", "load_slowly"], lambda: {"state": engine.state}
+    )
     other = ucrpc.Service("test.Other")
 
     @other.raw
@@ -465,6 +483,21 @@ def test_a_load_fails_if_its_own_handler_keeps_it_out(kind: str, monkeypatch: py
         with pytest.raises(ucrpc.FailedPrecondition, match=r"Engine/reload.*allow_loads"):
             remote.reload(allows=False)
         assert remote.read() == {0}
+
+
+@KINDS
+def test_the_handler_of_a_load_must_allow_its_own_loads_too(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with serving(kind) as (engine, remote, _):
+        assert remote.load_twice(model(1), allows=True) == {7}
+        monkeypatch.setattr(_ownership, "PATIENCE", 0.01)
+        with pytest.raises(ucrpc.FailedPrecondition, match=r"Engine/load_twice.*allow_loads"):
+            remote.load_twice(model(2), allows=False)
+        assert steps_in(engine.state) == {2}
+
+
+def test_the_handler_of_a_load_does_not_go_on_while_its_own_load_runs() -> None:
+    with serving("plain") as (_, remote, _), pytest.raises(ucrpc.Unavailable, match="wait for that call inside"):
+        remote.load_and_start(model(1))
 
 
 @KINDS

@@ -384,7 +384,8 @@ class Relay:
         self.fetch: Callable[[], object] = lambda: None
 
     def load(self, page: Array) -> float:
-        self.fetch()
+        with ucrpc.context().allow_loads():
+            self.fetch()
         return float(page.max())
 
     def store(self, page: Array) -> None:

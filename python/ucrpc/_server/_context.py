@@ -88,6 +88,7 @@ class Context(CurrentCall):
 
         A long poll or a subscription needs that, because a load otherwise waits for it. Async handlers also use a plain
         `with`. The code after the block waits for a running load, and raises `Unavailable` if that has broken off.
+        In the handler of a load, it lets in only the loads that this handler calls, which must end inside the block.
         """
         permit = self._call.permit
         return contextlib.nullcontext() if permit is None else permit.allow_loads()

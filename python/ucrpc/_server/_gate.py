@@ -9,7 +9,8 @@ other calls are *readers*, and run side by side. Calls enter in the order of the
 
 A load waits for every reader that is inside. Reading an array leaves no trace, so a handler that waits for an event
 looks exactly like one that has read half of its result and waits for a device. Only `allow_loads` tells them apart.
-That includes a handler which has made the load itself, because it may go on reading while the load runs.
+That includes a handler which has made the load itself, because it may go on reading while the load runs. If that is the
+handler of a load, `allow_loads` lets in only its own loads, because its work on the arrays is not done.
 """
 
 import weakref
@@ -50,6 +51,8 @@ class Gate:
         self._readers: set[Visitor] = set()
         # Each load after the first is a call that the one before has made.
         self._loads: list[Visitor] = []
+        # Those among them whose handlers are inside `allow_loads`.
+        self._allowing: set[Visitor] = set()
         self._writer: Visitor | None = None
         # The calls that wait, each with the function that wakes it. Those of running handlers have their own queue.
         self._queue: dict[Visitor, Callable[[], object]] = {}
@@ -108,10 +111,25 @@ class Gate:
                 self._readers.add(load)
                 self._advance()
 
-    def cause_inside(self, load: Visitor) -> Visitor | None:
-        """The reader that has made this load and still keeps it out, if there is one."""
+    def allow_own_loads(self, load: Visitor) -> bool:
+        """Returns false if they were allowed already."""
         with self._lock:
-            causes = (it for it in self._readers if load.request.is_caused_by(it.request))
+            is_new = load not in self._allowing
+            self._allowing.add(load)
+            self._advance()
+            return is_new
+
+    def forbid_own_loads(self, load: Visitor) -> bool:
+        """Returns false if one of them is still running."""
+        with self._lock:
+            self._allowing.discard(load)
+            return load not in self._loads[:-1]
+
+    def cause_inside(self, load: Visitor) -> Visitor | None:
+        """The call that has made this load and still keeps it out, if there is one."""
+        with self._lock:
+            others = self._readers.union(self._loads) - self._allowing
+            causes = (it for it in others if load.request.is_caused_by(it.request))
             return None if load.is_inside else next(causes, None)
 
     def break_deadlock(self, load: Visitor) -> set[str]:
@@ -152,7 +170,7 @@ class Gate:
     def _is_free_for(self, visitor: Visitor) -> bool:
         if self._loads and (self._writer is not None or not visitor.request.is_caused_by(self._loads[-1].request)):
             return False
-        return not visitor.is_load or not self._readers
+        return not visitor.is_load or (not self._readers and self._allowing.issuperset(self._loads))
 
     def _admit(self, visitor: Visitor, queue: dict[Visitor, Callable[[], object]]) -> None:
         if visitor.is_load:

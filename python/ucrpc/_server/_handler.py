@@ -181,7 +181,7 @@ class Handler:
                 await permit.enter()
             result = self.function(message, call if self.takes_call else cx)
             if self.is_async and (not self.server_streaming or inspect.isawaitable(result)):
-                result = await (result if permit is None or permit.is_load else permit.run(result))
+                result = await (result if permit is None else permit.run(result))
             if call.reading is not None:
                 call.take_block(await runner.wait(call.reading))
             if permit is not None:

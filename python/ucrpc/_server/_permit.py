@@ -32,6 +32,7 @@ _LOOK_AGAIN = 0.05
 _REMEDY = "a handler that does not use those arrays while it waits must wait inside `with cx.allow_loads():`"
 _LONG_WAIT = f"%s is waiting for a call of %s, which may be using the server's arrays, and so are new calls: {_REMEDY}"
 _OWN_LOAD = "the handler of %s may be using the arrays that its call would fill: call inside `with cx.allow_loads():`"
+_LEFT_EARLY = "the handler of %s has left `cx.allow_loads()` while its own load was running: wait for that call inside"
 _TWO_VERSIONS = f"a load has changed the server's arrays in the middle of the requests for %s: {_REMEDY}"
 
 
@@ -202,25 +203,40 @@ class Permit(Visitor):
                 return error or refusal
         return error
 
+    def _is_handler(self) -> bool:
+        return self._is_stepping and self._thread == threading.get_ident()
+
     def _may_leave(self) -> bool:
-        is_own = self._is_stepping and self._thread == threading.get_ident()
-        return is_own and not self.is_load and (self.is_inside or self._allowing > 0)
+        return self._is_handler() and not self.is_load and (self.is_inside or self._allowing > 0)
 
     @contextlib.contextmanager
     def awaiting_client(self) -> Iterator[None]:
         """Lets loads run, because no client may hold them up. Raises if one comes between two reads for one answer."""
         is_watched = self._may_leave() and not self._allowing
         version = self._gate.version
-        with self.allow_loads():
+        with self._outside():
             yield
         if is_watched and self._owes_answer and self._gate.version != version:
             self._refusal = Unavailable(_TWO_VERSIONS % self.path)
             raise self._refusal
         self._owes_answer |= is_watched
 
+    def allow_loads(self) -> contextlib.AbstractContextManager[None]:
+        """Has no effect outside the handler, or in a thread or a task that the handler has started."""
+        return self._allowing_own() if self.is_load and self._is_handler() else self._outside()
+
     @contextlib.contextmanager
-    def allow_loads(self) -> Iterator[None]:
-        """Has no effect outside the handler, in a load, or in a thread or a task that the handler has started."""
+    def _allowing_own(self) -> Iterator[None]:
+        is_outermost = self._gate.allow_own_loads(self)
+        try:
+            yield
+        finally:
+            if is_outermost and not self._gate.forbid_own_loads(self):
+                self._refusal = Unavailable(_LEFT_EARLY % self.path)
+        self.confirm()
+
+    @contextlib.contextmanager
+    def _outside(self) -> Iterator[None]:
         if not self._may_leave():
             yield
             return
