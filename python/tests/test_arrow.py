@@ -337,6 +337,22 @@ def test_an_ordered_dictionary_stays_whole(nesting: str) -> None:
         assert nesting != "alone" or got.equals(sent)
 
 
+def test_a_categorical_of_pandas_keeps_its_codes_or_is_refused() -> None:
+    described = '{"columns": [{"field_name": "label", "pandas_type": "categorical"}]}'
+    labels = pa.DictionaryArray.from_arrays([1, 0, 2, 2], ["cat", "dog", "fox"])
+    whole = pa.record_batch(
+        {"label": labels, "mail": pa.array(MAILS[:4]).dictionary_encode()}, metadata={"pandas": described}
+    )
+    for sent in (whole.slice(0, 3), pa.Table.from_batches([whole.slice(0, 1), whole.slice(1, 0), whole.slice(1, 2)])):
+        stream = _arrow.write(sent)
+        assert mails_in(stream) == {0, 1, 2}
+        assert _arrow.read(pa.Table, stream)["label"].combine_chunks().equals(labels[:3])
+
+    for sent in (whole.slice(2), pa.Table.from_batches([whole]).slice(0, 2)):
+        with pytest.raises(ValueError, match=r"'label' would lose its unused categories.*as_ordered"):
+            _arrow.write(sent)
+
+
 @pytest.mark.parametrize("nesting", NESTINGS)
 def test_views_from_a_cast_of_short_texts_arrive(nesting: str) -> None:
     """Exporting them crashes a pyarrow before 25, which the job `oldest` has."""

@@ -25,6 +25,8 @@ _MAX_SCHEMA = 64 << 10
 # A schema with this text is not kept. Extension types that differ may compare as equal, and a program may register one
 # later.
 _EXTENSION = b"ARROW:extension:"
+# pandas describes its columns in the metadata of a schema.
+_CATEGORICAL = b'"categorical"'
 
 # Before this version, a cast of short texts to views leaves a buffer out, and exporting the result crashes the process.
 # That is Arrow's issue 49740.
@@ -61,7 +63,32 @@ def write(value: Any) -> Any:
         lacks_text_buffer(column) for it in batches for column in it.columns
     ):
         batches = _with_all_buffers(value)
-    return _native.write_arrow(_message_of(value.schema), batches)
+    message = _message_of(value.schema)
+    stream = _native.write_arrow(message, batches)
+    if _CATEGORICAL in message:
+        _check_categories(value, stream)
+    return stream
+
+
+def _check_categories(value: Any, stream: Any) -> None:
+    """pandas counts the categories to the type, and programs take their codes as labels.
+
+    So unused ones may not be dropped. Nor may they travel, because they can be the texts of other rows.
+    """
+    pyarrow, described = sys.modules["pyarrow"], value.schema.pandas_metadata or {}
+    names = {it.get("field_name") for it in described.get("columns", ()) if it.get("pandas_type") == "categorical"}
+    sent = pyarrow.table(value) if type(value) is pyarrow.RecordBatch else value
+    written = pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
+    for field, ours, theirs in zip(sent.schema, sent.columns, written.columns, strict=True):
+        if field.name in names and pyarrow.types.is_dictionary(field.type) and _categories(theirs) < _categories(ours):
+            raise Malformed(
+                f"the column {field.name!r:.80} would lose its unused categories, and get other codes: "
+                "send them all with cat.as_ordered(), or only the values with astype(str)"
+            )
+
+
+def _categories(column: Any) -> int:
+    return sum(len(it.dictionary) for it in column.chunks if len(it))
 
 
 def _with_all_buffers(value: Any) -> list[Any]:
