@@ -1,11 +1,14 @@
 """State that no JSON shows: the defaults of private attributes, and what containers have beside their items."""
 
 import collections
+import dataclasses
+import functools
 import logging
 import re
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
+import attrs
 import numpy as np
 import pydantic
 import pytest
@@ -123,6 +126,97 @@ def test_containers_that_lose_nothing_arrive() -> None:
     with Remote(Groups) as remote:
         got = remote.echo(model := groups(recent=collections.deque([1])))
         assert got == model and got.members["new"] == []
+
+
+@dataclasses.dataclass
+class Checkpoint:
+    state: dict[str, int]
+
+    def __post_init__(self) -> None:
+        assert self.state
+
+
+@pytest.mark.parametrize("hint", [dict[str, int], Any, list[dict[str, int]], Checkpoint])
+def test_a_state_dict_keeps_the_versions_of_its_modules(hint: Any) -> None:
+    versions = {"": {"version": 1}, "norm": {"version": 3}}
+    state: Any = with_attributes(collections.OrderedDict(a=1), _metadata=versions)
+    sent: Any = Checkpoint(state) if hint is Checkpoint else [state] if hint == list[dict[str, int]] else state
+    with Remote(hint) as remote:
+        for _ in range(2):
+            got = remote.echo(sent)
+            got = got.state if hint is Checkpoint else got[0] if type(got) is list else got
+            assert (got, got._metadata) == ({"a": 1}, versions)
+            # `load_state_dict` writes there, which must not reach the next call.
+            got._metadata["norm"]["assign"] = True
+
+        state._metadata = {"norm": {"version": (1, 2)}}
+        with pytest.raises(ucrpc.InvalidArgument, match="_metadata"):
+            remote.echo(sent)
+
+
+class Cached:
+    __slots__ = ()
+    n: int
+
+    @functools.cached_property
+    def squares(self) -> list[int]:
+        return [it * it for it in range(self.n)]
+
+
+@dataclasses.dataclass(frozen=True)
+class CachedRecord(Cached):
+    n: int
+
+
+@dataclasses.dataclass(frozen=True)
+class CachedWithHook(Cached):
+    n: int
+
+    def __post_init__(self) -> None:
+        assert self.n > 0
+
+
+@attrs.frozen
+class CachedInSlots:
+    n: int
+
+    @functools.cached_property
+    def squares(self) -> list[int]:
+        return [it * it for it in range(self.n)]
+
+
+class CachedModel(pydantic.BaseModel, Cached, frozen=True):
+    n: int
+
+
+class Count(NamedTuple):
+    n: int
+
+
+class CachedTuple(Count, Cached):
+    pass
+
+
+@pytest.mark.parametrize("place", ["alone", "list", "set", "model"])
+@pytest.mark.parametrize("kind", [CachedRecord, CachedWithHook, CachedInSlots, CachedModel, CachedTuple])
+def test_a_cached_property_has_the_senders_value_or_fails_its_call(kind: Any, place: str) -> None:
+    outer: Any = pydantic.create_model("Outer", inner=(Any if kind is CachedInSlots else kind, ...))
+    one, other = kind(n=3), kind(n=2)
+    hint, sent = {
+        "alone": (kind, one),
+        "list": (list[kind], [other, one]),
+        "set": (frozenset[kind], frozenset([other, one])),
+        "model": (kind, one) if kind is CachedInSlots else (outer, outer.model_construct(inner=one)),
+    }[place]
+    with Remote(hint) as remote:
+        assert remote.echo(sent) == sent
+        assert one.squares == [0, 1, 4]
+        assert remote.echo(sent) == sent
+
+        one.squares.append(9)
+        with pytest.raises(ucrpc.InvalidArgument, match=r"the cached property 'squares' of Cached\w+ gets another"):
+            remote.echo(sent)
+        assert len(remote.got) == 2
 
 
 def test_a_result_with_a_hook_arrives_in_the_memory_of_into() -> None:

@@ -259,6 +259,7 @@ def test_blank_attributes_are_made_again() -> None:
         assert (got.text, got.lengths.tolist(), got.uses) == ("a b", [1, 1], 0)
 
         sent.words.reverse()
+        del sent.text
         assert remote.echo(sent).words == sent.words == ["b", "a"]
 
 

@@ -34,7 +34,7 @@ from ._members import (
 )
 from ._notes import TOO_DEEP, Note, is_watched, labels_of_keys
 from ._pydantic_models import restorer_of
-from ._records import lost_attribute
+from ._records import caches_of, lost_attribute
 from ._type_tree import TypeNode, is_model, tree_of
 from ._unset import Unset
 from ._values import Converter
@@ -226,7 +226,10 @@ class _Arrival:
             return self._settle_set(got, sent, note, place)
         elif note.members:
             got = self._settle_members(got, sent, note, place)
-        if note.state or note.digest:
+        if note.versions is not None and type(got) is dict:
+            got = collections.OrderedDict(got)
+            got._metadata = collections.OrderedDict((name, it.copy()) for name, it in note.versions.items())
+        if note.state or note.digest or note.caches:
             _refuse(self._other_state(got, note, place))
         return got
 
@@ -250,10 +253,12 @@ class _Arrival:
         kinds = set(map(type, got))
         if lost := {it.label for it in note.members.values() if it.sort == "scalar"} - set(map(label_of, kinds)):
             raise Changed(_values.needs_annotation(min(lost), "str"))
-        if not any(map(_has_code, note.members.values())) or note.digest == digest_of(got):
+        inner = [it for member in note.members.values() for it in _notes_in(member)]
+        has_caches = any(it.caches for it in inner)
+        if not has_caches and (not any(it.is_watched for it in inner) or note.digest == digest_of(got)):
             return got
 
-        if len(kinds) == 1 and type(sent) is list and is_watched(kind := kinds.pop()):
+        if len(kinds) == 1 and type(sent) is list and (is_watched(kind := kinds.pop()) or has_caches):
             notes = note.members
             return type(got)(self._restored(it, notes.get(at, _NO_NOTE), kind, place) for at, it in enumerate(sent))
         _refuse_hook(place)
@@ -266,6 +271,9 @@ class _Arrival:
         if found := _other_class(got, sent, note, place):
             return found
         sort = sort_of(type(got))
+        if note.versions is not None and type(got) is dict:
+            # Only `settle` gives a dictionary its versions.
+            return _changed(place)
         if not note.digest and sort in ("json", "array", "scalar"):
             is_lost = type(sent) is _Backup and sent.is_lost()
             return (
@@ -288,9 +296,14 @@ class _Arrival:
 
     def _other_state(self, got: Any, note: Note, place: _Place) -> str | None:
         """Compares what the JSON does not show."""
-        if not (note.state or note.digest):
+        if not (note.state or note.digest or note.caches):
             return None
         sort = sort_of(type(got))
+        if name := _other_cache(got, note):
+            return (
+                f"the cached property {name!r} of {type(got).__name__} gets another value at the receiver: "
+                "make it a field, or delete it before the call"
+            )
         if note.state:
             state = fields_of(got) if sort in ("record", "model") else {}
             if sort in ("record", "model") or type(got) is collections.defaultdict:
@@ -301,6 +314,19 @@ class _Arrival:
         # A set may arrive as the list that is annotated, and a model under `Any` as what its serializer has made.
         is_converted = note.sort in ("set", "model") and sort != note.sort
         return _changed(place) if note.digest and not is_converted and digest_of(got) != note.digest else None
+
+
+def _other_cache(got: Any, note: Note) -> str | None:
+    """Computes the cached properties that had a value at the sender, and names one that differs."""
+    kind: Any = type(got)
+    for name in sorted(it for it in caches_of(kind) if it in note.caches):
+        try:
+            if digest_of(getattr(got, name)) != note.caches[name]:
+                return name
+        except Exception:
+            # The program's own code may raise anything, as when it opens a file that only the sender has.
+            return name
+    return None
 
 
 def _are_items_kept(got: Any, sent: Any, note: Note, place: _Place) -> bool:
@@ -317,14 +343,16 @@ def _spread(note: Note, sent: Any) -> Note:
     """Gives each item of a list the note that they share."""
     if note.each is None or type(sent) is not list:
         return note
-    if note.each.members or note.each.keys:
+    if note.each.members or note.each.keys or note.each.versions:
         # The work would be the product of the number of items and the length of this note.
         raise Malformed("the notes after the JSON are malformed")
     return msgspec.structs.replace(note, members=dict.fromkeys(range(len(sent)), note.each), each=None)
 
 
-def _has_code(note: Note) -> bool:
-    return note.is_watched or any(map(_has_code, [note.each] if note.each else note.members.values()))
+def _notes_in(note: Note) -> Iterator[Note]:
+    yield note
+    for member in [note.each] if note.each else note.members.values():
+        yield from _notes_in(member)
 
 
 def _pairs_of_converted_keys(got: Any, sent: Any) -> list[Pair]:

@@ -1,7 +1,8 @@
 """Hashes a value whose form in JSON does not show whether it has arrived equal: a set, or the input of a serializer.
 
-The receiver can test guesses against a digest. So none leaves unless the JSON has all that went into it, or it is that
-of a default which the class declares. Attributes that do not travel have a word in place of a digest.
+The receiver can test guesses against a digest. So none leaves unless the JSON has all that went into it, or the class
+itself is meant to make the value: a default that it declares, or a cached property. Other attributes that do not travel
+have a word in place of a digest.
 """
 
 import base64

@@ -8,7 +8,7 @@ import enum
 import functools
 import zlib
 from collections.abc import Iterable, Set
-from typing import Any
+from typing import Any, TypeAlias, cast
 
 import msgspec
 
@@ -31,7 +31,7 @@ from ._members import (
     table_of,
 )
 from ._pydantic_models import restorer_of
-from ._records import reader_of
+from ._records import caches_of, filled_caches, reader_of
 from ._type_tree import has_hook
 
 ROW = b"\r"
@@ -49,6 +49,8 @@ _ALWAYS_ALLOWED = 256 << 10
 _SHORT = 1024
 
 TOO_DEEP = "it is nested too deeply to be compared"
+
+_Versions: TypeAlias = dict[str, dict[str, int | str | bool | None]] | None
 
 
 class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
@@ -68,7 +70,11 @@ class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     keys: list[str] = []
     """The labels of a dictionary's keys that need their annotation."""
     each: "Note | None" = None
-    """Replaces `members` in a list whose items all have this note, which has neither `members` nor `keys`."""
+    """Replaces `members` in a list whose items all have this note, which has no `members`, `keys` or `versions`."""
+    caches: dict[str, str] = {}
+    """The digest of each cached property that has a value, which the program may have set or changed."""
+    versions: _Versions = None
+    """The `_metadata` of torch's `state_dict`. Without it, modules take their weights for those of an old release."""
 
 
 _decode = msgspec.json.Decoder(dict[str, Note]).decode
@@ -89,7 +95,13 @@ def are_binding(classes: tuple[Any, ...]) -> bool:
 @functools.lru_cache(maxsize=1024)
 def are_needed(classes: tuple[Any, ...], annotated: Set[str]) -> bool:
     """Returns true unless a value with these classes is known to arrive equal under an annotation with these labels."""
-    return any(is_watched(it) or (sort_of(it) in ("scalar", "set") and label_of(it) not in annotated) for it in classes)
+    needs_annotation = any(sort_of(it) in ("scalar", "set") and label_of(it) not in annotated for it in classes)
+    return needs_annotation or are_binding(classes) or any(map(_may_hide_state, classes))
+
+
+def _may_hide_state(kind: Any) -> bool:
+    inside = restorer_of(kind).classes if sort_of(kind) == "model" else [kind]
+    return kind is collections.OrderedDict or any(map(caches_of, inside))
 
 
 def add(message: bytes, values: dict[str, Any]) -> bytes:
@@ -175,7 +187,7 @@ def _of_value(value: Any) -> Note | None:
 
     items = form.values() if type(form) is dict else form
     members = {}
-    if not NATIVE.issuperset(map(type, items)):
+    if not NATIVE.issuperset(kinds := set(map(type, items))) and not all(map(_values.is_array, kinds - NATIVE)):
         members = {at: note for at, it in enumerate(items) if type(it) not in NATIVE and (note := _of_value(it))}
     if sort == "record" and not members and form is getattr(value, "__dict__", None):
         # Its attributes are exactly its fields.
@@ -198,7 +210,7 @@ def _of_each(items: list[Any]) -> Note | None:
     if (sort == "model" and not restorer_of(kind).dumps_its_fields) or not are_flat(table.fields(items)):
         return None
     has_state = any(map(attributes_of, items)) if sort == "model" else reader_of(kind).may_have_attributes(items)
-    return None if has_state else _of_class(kind)
+    return None if has_state or (caches_of(kind) and any(map(filled_caches, items))) else _of_class(kind)
 
 
 def _of_dumped(value: Any, plain: Any, place: str) -> Note | None:
@@ -230,10 +242,11 @@ def _of_dumped(value: Any, plain: Any, place: str) -> Note | None:
 
 def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
     kind: Any = type(value)
+    caches = {name: digest_of(it) for name, it in filled_caches(value).items()} if caches_of(kind) else {}
     if sort in ("record", "model"):
         # The encoder has refused the attributes of a record without a hook.
         state = state_of(value) if (note := _of_class(kind)).is_watched or sort == "model" else {}
-        return Note(sort, note.label, note.is_watched, members, note.module, state)
+        return Note(sort, note.label, note.is_watched, members, note.module, state, caches=caches)
 
     keys = labels_of_keys(value) if sort == "dict" else []
     is_own_form = sort == "json" and (isinstance(value, str | int | float) or not isinstance(value, enum.Enum))
@@ -241,7 +254,17 @@ def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
         return None
     state = state_of(value) if kind is collections.defaultdict and value.default_factory is not None else {}
     digest = digest_of(value) if sort == "set" else ""
-    return Note(sort, label_of(kind), members=members, state=state, digest=digest, keys=keys)
+    note = Note(sort, label_of(kind), members=members, state=state, digest=digest, keys=keys, caches=caches)
+    if kind is collections.OrderedDict:
+        note.versions = _versions_of(value)
+    return note
+
+
+def _versions_of(state: Any) -> _Versions:
+    try:
+        return cast(_Versions, msgspec.convert(vars(state).get("_metadata"), _Versions))
+    except msgspec.ValidationError:
+        raise Malformed("the attribute '_metadata' of OrderedDict does not travel: send dict(value)") from None
 
 
 def labels_of_keys(keys: Iterable[Any]) -> list[str]:

@@ -88,8 +88,26 @@ def lost_attribute(owner: str, name: str) -> str:
     return f"the attribute {name!r:.80} of {owner:.80} does not travel: make it a field or a cached_property"
 
 
-def caches_of(kind: Any) -> Iterator[str]:
+def filled_caches(value: Any) -> dict[str, Any]:
+    """The cached properties that have a value. It computes none."""
+    kind: Any = type(value)
+    state, filled = getattr(value, "__dict__", {}), {}
+    for name in caches_of(kind):
+        if name in state:
+            filled[name] = state[name]
+        elif inspect.ismemberdescriptor(slot := inspect.getattr_static(kind, name, None)):
+            with contextlib.suppress(AttributeError):
+                filled[name] = slot.__get__(value)
+    return filled
+
+
+@functools.lru_cache(maxsize=1024)
+def caches_of(kind: Any) -> frozenset[str]:
     """The names of a class's cached properties. Django and other libraries have classes of their own for those."""
+    return frozenset(_caches_of(kind))
+
+
+def _caches_of(kind: Any) -> Iterator[str]:
     for base in kind.__mro__:
         for name, it in vars(base).items():
             if isinstance(it, functools.cached_property) or type(it).__name__ == "cached_property":

@@ -41,7 +41,7 @@ _UNCHANGED = (*_BYTES, np.ndarray, OnDevice, Unfilled)
 _NO_CONTAINERS = (str, bytes, bytearray, array.array, collections.UserString)
 
 # The attributes in which the containers of `collections` keep their items. An `OrderedDict` of torch's `state_dict` has
-# the versions of its modules, which a receiver's `dict` cannot hold. Refusing them would refuse every model.
+# the versions of its modules, which travel in the notes.
 _STORAGE: dict[type, set[str]] = {
     collections.UserDict: {"data"},
     collections.UserList: {"data"},
@@ -161,8 +161,9 @@ def _refuse_container(value: Any) -> NoReturn:
 
 def _items_of_tuple(value: Any) -> list[Any]:
     """For a subclass of a named tuple, which can have attributes."""
-    if lost := vars(value).keys() - caches_of(type(value)):
-        raise Malformed(lost_attribute(type(value).__name__, min(lost)))
+    kind: Any = type(value)
+    if lost := vars(value).keys() - caches_of(kind):
+        raise Malformed(lost_attribute(kind.__name__, min(lost)))
     return list(value)
 
 
