@@ -13,6 +13,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
+import pyarrow as pa
 import pydantic
 import pytest
 import test_ownership
@@ -24,7 +25,7 @@ from test_manual import blocks
 
 import ucrpc
 from ucrpc import _native
-from ucrpc._arrays import _dtypes
+from ucrpc._arrays import _arrow, _dtypes
 from ucrpc._codec import _stream_items
 from ucrpc._gpu import _copiers, _pinned
 from ucrpc._payload import _chunked
@@ -370,6 +371,46 @@ def test_a_receive_overwrites_no_pinned_memory_that_a_queued_copy_still_reads(vi
             receive(new := next(fresh))
             torch.accelerator.synchronize(LAST)
             assert holds(copy, old) and holds(pinned, new)
+
+
+def test_no_call_overtakes_a_future_that_receives_into_pinned_memory(size):
+    service, counter = ucrpc.Service("test.Pinned"), itertools.count()
+
+    @service.method
+    def count() -> torch.Tensor:
+        return torch.full([N], float(next(counter)))
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        fill_late(full(1), 2)
+        first = ucrpc.future(channel.bind(count, into={"result": torch.ones(N).pin_memory()}))
+        assert holds(channel.bind(count)(), 1) and holds(first.result(), 0)
+
+
+@pytest.mark.parametrize("make", [lambda it: fill_late(full(1), it), on_its_way_to_the_host], ids=["device", "pinned"])
+def test_the_items_of_an_upload_follow_the_callers_stream(make):
+    service = ucrpc.Service("test.Uploads")
+
+    @service.method
+    def values(tensors: Iterator[torch.Tensor]) -> list[float]:
+        return [it.unique().item() for it in tensors]
+
+    def devices():
+        yield torch.tensor(torch.accelerator.current_device_index())
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        for upload in (
+            channel.bind(values),
+            lambda it: asyncio.run(ucrpc.AsyncChannel(server.address).bind(values)(it)),
+        ):
+            with another_stream(FIRST):
+                assert upload([make(one := next(fresh)), make(other := next(fresh))]) == [one, other]
+            with torch.accelerator.device_index(LAST.index):
+                assert upload(devices()) == [LAST.index]
+
+
+def test_a_column_of_arrow_in_pinned_memory_leaves_when_it_is_filled():
+    stream = _arrow.write(pa.record_batch({"x": on_its_way_to_the_host(value := next(fresh)).numpy()}))
+    assert _arrow.read(pa.RecordBatch, stream)["x"].unique().to_pylist() == [value]
 
 
 def test_only_pinned_memory_on_the_host_waits_for_a_kernel_and_it_stops_no_loop(size):

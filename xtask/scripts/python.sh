@@ -37,7 +37,7 @@ install_cuda_torch() {
     python3 -m venv --without-pip "$out/cuda/$1"
     install_there() { "$bin/pip" --python "$python" install --quiet --disable-pip-version-check --no-compile "$@"; }
     install_there --no-deps "torch==$1"
-    install_there --no-warn-conflicts --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pytest \
+    install_there --no-warn-conflicts --constraint tests/requirements.txt fastapi ml_dtypes msgspec protobuf pyarrow pytest \
         filelock fsspec jinja2 networkx setuptools sympy
     install_there --force-reinstall --no-deps "$out"/dist/*.whl
     "$python" tests/cudart/install.py

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from .. import _native
+from . import _device
 from ._arrow_check import lacks_text_buffer, validate, validator_for
 from ._dtypes import ARROW, Array
 from ._layout import Malformed
@@ -63,11 +64,20 @@ def write(value: Any) -> Any:
         lacks_text_buffer(column) for it in batches for column in it.columns
     ):
         batches = _with_all_buffers(value)
+    if "torch" in sys.modules and _device.started_devices():
+        _wait_if_pinned(batches)
     message = _message_of(value.schema)
     stream = _native.write_arrow(message, batches)
     if _CATEGORICAL in message:
         _check_categories(value, stream)
     return stream
+
+
+def _wait_if_pinned(batches: list[Any]) -> None:
+    """A column may be a view of pinned memory that a GPU has yet to fill."""
+    buffers = (it for batch in batches for column in batch.columns for it in column.buffers())
+    if any(it is not None and it.size > 0 and _device.is_pinned(it.address) for it in buffers):
+        _device.synchronize(_device.current_streams())
 
 
 def _check_categories(value: Any, stream: Any) -> None:

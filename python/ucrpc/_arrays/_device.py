@@ -58,17 +58,10 @@ def inherit(index: int) -> None:
         torch().accelerator.set_device_index(index)
 
 
-def _is_pinned(array: Array) -> bool:
-    """Asks the driver about the address, so it does not matter how the program has made an array of that memory."""
-    if array.size == 0:
-        return False
-    first = ctypes.c_char.from_address(array.__array_interface__["data"][0])
-    return bool(torch().frombuffer(first, dtype=torch().uint8).is_pinned())
-
-
 def started_devices() -> list[Any]:
     """Those that may be copying from or to pinned memory, which does not tell for which of them it is meant."""
-    kind = _started_accelerator()
+    if "torch" not in sys.modules or (kind := _started_accelerator()) is None:
+        return []
     indices: Iterable[int] = range(torch().accelerator.device_count())
     if kind.type == "cuda":
         # Any other question would make a context on a GPU that the program has not used.
@@ -76,20 +69,47 @@ def started_devices() -> list[Any]:
     return [torch().device(kind.type, it) for it in indices]
 
 
+def current_streams() -> list[Any]:
+    """This thread's stream on each of `started_devices`."""
+    return [torch().accelerator.current_stream(it) for it in started_devices()]
+
+
+def inherit_streams(streams: list[Any], index: int) -> None:
+    """Gives a new thread another's `current_streams` and `current_index`. Setting a stream also sets its device."""
+    for stream in sorted(streams, key=lambda it: it.device_index == index):
+        torch().accelerator.set_stream(stream)
+    inherit(index)
+
+
+def is_pinned(address: int) -> bool:
+    """Asks the driver, so the way in which the program has got this memory does not matter.
+
+    Without `started_devices`, that would make a context on GPU 0.
+    """
+    return bool(torch().frombuffer(ctypes.c_char.from_address(address), dtype=torch().uint8).is_pinned())
+
+
+def _is_pinned(array: Array) -> bool:
+    return array.size > 0 and is_pinned(array.__array_interface__["data"][0])
+
+
 def streams_that_may_fill(array: Array) -> list[Any]:
     """For pinned memory, this thread's current streams that have work left. No other is written after `copy_`."""
-    if "torch" not in sys.modules or _started_accelerator() is None or not _is_pinned(array):
-        return []
-    return [it for it in map(torch().accelerator.current_stream, started_devices()) if not it.query()]
+    return [it for it in current_streams() if not it.query()] if started_devices() and _is_pinned(array) else []
 
 
 def has_pinned(targets: list[Array]) -> bool:
     """For `_native.Spans`."""
     global in_use
-    if _started_accelerator() is None or not any(map(_is_pinned, targets)):
-        return False
-    in_use = True
-    return True
+    found = bool(started_devices()) and any(map(_is_pinned, targets))
+    in_use |= found
+    return found
+
+
+def synchronize(streams: list[Any]) -> None:
+    """Blocks until they have done what is queued now."""
+    for end in [record_event(it) for it in streams]:
+        end.synchronize()
 
 
 def new_stream(device: Any) -> Any:
@@ -164,8 +184,7 @@ class Unfilled(OnDevice):
 
     def copy(self) -> Any:
         """Blocks until the array is filled. A queued copy would be wrong, because the program may write it next."""
-        for end in [record_event(it) for it in self.streams]:
-            end.synchronize()
+        synchronize(self.streams)
         return self.given.copy()
 
 

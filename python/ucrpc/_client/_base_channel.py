@@ -10,7 +10,7 @@ from typing import Any, TypeVar, Unpack, cast
 
 from .. import _native
 from .._arrays import _device
-from .._core import _errno, _logging
+from .._core import _errno, _logging, _sans_io
 from .._core._errors import DeadlineExceeded
 from .._core._sans_io import Steps
 from .._gpu import _staging
@@ -40,6 +40,9 @@ _inherited: list[_native.Channel] = []
 
 
 class Caller:
+    _may_block = False
+    """Its calls do not run on an event loop."""
+
     def __init__(self, address: str | Sequence[str], **options: Unpack[ChannelOptions]):
         check_names(options, ChannelOptions.__optional_keys__)
         if isinstance(address, Caller):
@@ -153,7 +156,12 @@ class Caller:
             yield from options.payload.to_host(check)
             _, options.send = options.payload.parts(None)
         if into := into or options.into:
-            yield from _staging.wait_for_readers(into, check)
+            waiting = _staging.wait_for_readers(into, check)
+            if into.has_pinned and self._may_block:
+                # `future` must not return before its call is queued, or later calls would overtake that.
+                _sans_io.run(waiting)
+            else:
+                yield from waiting
         self._shorten(options, time.monotonic() - start, streams)
 
     def _timeout(self, options: Prepared) -> float | None:

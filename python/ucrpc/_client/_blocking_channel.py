@@ -20,6 +20,7 @@ from .._core._threads import start_thread
 from .._core._tracebacks import release_arrays, releasing_arrays
 from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from .._payload._outgoing import item_to_host
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
 from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
@@ -126,14 +127,20 @@ class Stream(Answered, Iterator[T_co]):
 def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
     """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
 
+    def send(request: Encoded) -> bool:
+        if _device.in_use and type(request) is list and _device.among(request):
+            request = _sans_io.run(item_to_host(request, is_async=False))
+        return (sending := producer.sender.send_at_once(request)) is None or bool(sending.wait())
+
     def send_all() -> None:
         try:
-            if all(sending is None or sending.wait() for sending in map(producer.sender.send_at_once, requests)):
+            _device.inherit_streams(streams, device)
+            if all(map(send, requests)):
                 producer.sender.finish()
         except BaseException as error:
             producer.fail(error)
 
-    context = contextvars.copy_context()
+    context, streams, device = contextvars.copy_context(), _device.current_streams(), _device.current_index()
     start_thread("ucrpc-send", lambda: context.run(send_all))
 
 
@@ -168,6 +175,8 @@ class Channel(Caller):
     A pickle of it has its settings, including `credentials`, `interceptors` and the paths of `tls`. Under gevent, a
     call blocks the other greenlets of its thread, so use gevent's thread pool there, instead of `ucrpc.future`.
     """
+
+    _may_block = True
 
     def call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Reply[bytes]:
         """Calls "package.Service/Method" with a serialized message."""

@@ -1,6 +1,7 @@
 """The arrays of a message that is about to leave, and the decisions about copying them."""
 
 from collections.abc import Mapping
+from typing import Any
 
 from .. import _native
 from .._arrays import _device, _layout, _ndarrays
@@ -89,3 +90,13 @@ class Outgoing:
         text, trailer = _layout.describe(self.arrays)
         entries.append((_layout.ENCODED_KEY, text.encode()))
         return entries, [*self.arrays.values(), trailer] if trailer else [*self.arrays.values()]
+
+
+def item_to_host(parts: list[Any], is_async: bool, check: _staging.Check = lambda: None) -> Steps[list[Any]]:
+    """Replaces the tensors on a device among the parts of a stream's message with copies."""
+    item = Outgoing(_native.Spans({str(at): it for at, it in enumerate(parts)}))
+    if is_async:
+        # Other tasks run meanwhile, and may change the item.
+        item.detach()
+    yield from item.to_host(check)
+    return list(item.arrays.values())

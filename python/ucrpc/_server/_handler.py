@@ -17,7 +17,7 @@ from .._core._errors import INTERNAL, Cancelled, RpcError, bad_response
 from .._core._file import File, not_found
 from .._core._logging import log
 from .._payload._chunked import SUFFIX
-from .._payload._outgoing import Outgoing
+from .._payload._outgoing import item_to_host
 from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers, Offer
 from ._context import Context, enter
@@ -224,7 +224,7 @@ class Handler:
                 except Exception as error:
                     raise self._unsendable(error) from None
                 if _device.in_use and type(message) is list and _device.among(message):
-                    message = await self._item_to_host(message, call, runner)
+                    message = await runner.transfer(item_to_host(message, self.is_async, call.check_awaited))
 
                 try:
                     sending = send(message)
@@ -245,14 +245,6 @@ class Handler:
     async def _to_host(self, call: ServerCall, runner: Runner) -> None:
         if call.has_devices():
             await runner.transfer(call.to_host(self.is_async))
-
-    async def _item_to_host(self, parts: list[Any], call: ServerCall, runner: Runner) -> list[Any]:
-        item = Outgoing(_native.Spans({str(at): it for at, it in enumerate(parts)}))
-        if self.is_async:
-            # Other tasks run meanwhile, and may change the item.
-            item.detach()
-        await runner.transfer(item.to_host(call.check_awaited))
-        return list(item.arrays.values())
 
     def _prepare(self, step: Callable[..., T], *arguments: Any) -> T:
         """Runs a step that prepares a result for the wire. The paths of small calls have this inline."""
