@@ -140,6 +140,12 @@ impl Inbox {
         })
     }
 
+    /// Takes the first of the calls that the handler of `cause` has made, out of its turn.
+    fn take_caused_by(&self, cause: &Request) -> Option<Request> {
+        let mut state = lock(&self.0.state);
+        state.requests.extract_if(.., |_, request| request.is_caused_by(cause)).next().map(|(_, request)| request)
+    }
+
     fn close(&self) {
         let mut state = lock(&self.0.state);
         state.is_closed = true;

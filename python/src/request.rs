@@ -232,7 +232,7 @@ impl Request {
     }
 
     /// Returns true if the handler of `other` has made this call, directly or through further handlers of this process.
-    fn is_caused_by(&self, other: &Self) -> bool {
+    pub(crate) fn is_caused_by(&self, other: &Self) -> bool {
         self.caller.zip(other.marker.get()).is_some_and(|(caller, marker)| marker.leads_to(caller))
     }
 

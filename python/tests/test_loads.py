@@ -50,6 +50,9 @@ class Engine:
     def load_twice(self, state: dict[str, Array], allows: bool) -> set[int]:
         return Engine.reload(self, allows)
 
+    def load_and_hold(self, state: dict[str, Array]) -> set[int]:
+        return self.hold("read") | self.reload(allows=True)
+
     def load_and_start(self, state: dict[str, Array]) -> set[int]:
         with ucrpc.context().allow_loads():
             self.loading = ucrpc.future(self.own.load_slowly, model(7))
@@ -199,7 +202,8 @@ def serving(
 ) -> Iterator[tuple[Engine, Any, ucrpc.Server]]:
     engine = (Engine if kind == "plain" else AsyncEngine)(state or model(0))
     into = dict.fromkeys(
-        ["load", "load_and_read", "load_twice", "load_and_start", "load_slowly"], lambda: {"state": engine.state}
+        ["load", "load_and_read", "load_twice", "load_and_hold", "load_and_start", "load_slowly"],
+        lambda: {"state": engine.state},
     )
     other = ucrpc.Service("test.Other")
 
@@ -493,6 +497,16 @@ def test_the_handler_of_a_load_must_allow_its_own_loads_too(kind: str, monkeypat
         with pytest.raises(ucrpc.FailedPrecondition, match=r"Engine/load_twice.*allow_loads"):
             remote.load_twice(model(2), allows=False)
         assert steps_in(engine.state) == {2}
+
+
+def test_the_own_calls_of_a_load_run_while_all_workers_wait_for_it() -> None:
+    with serving("plain") as (engine, remote, server):
+        loading = ucrpc.future(remote.load_and_hold, model(1))
+        until(lambda: engine.begun)
+        reading = [ucrpc.future(remote.read) for _ in range(10)]
+        until_waiting(server, 3)
+        engine.released.set()
+        assert (loading.result(), [it.result() for it in reading]) == ({1, 7}, [{7}] * 10)
 
 
 def test_the_handler_of_a_load_does_not_go_on_while_its_own_load_runs() -> None:

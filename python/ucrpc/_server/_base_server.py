@@ -241,10 +241,9 @@ class Plan:
         """Lets go of what only a running server needs."""
         self.upstream = None
 
-    def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
-        """Runs plain handlers on this thread until their inbox is closed."""
+    def work(self, take: Callable[[], _native.Request | None], runner: OnThread) -> None:
+        """Runs plain handlers on this thread until `take` has no more."""
         plain = self._plain
-        runner = OnThread(self.loop, host)
         while (request := take()) is not None:
             # With this runner, the first step of the coroutine is the whole call.
             # A context variable that a handler sets ends with its call.
@@ -253,8 +252,16 @@ class Plan:
             del request
 
     def start_workers(self, inbox: _native.Inbox, count: int) -> None:
+        def take_own_call() -> _native.Request | None:
+            load = None if self._gate is None else self._gate.running_load()
+            return None if load is None else inbox.take_caused_by(load)
+
+        # All workers may be waiting for a load whose handler waits for a call of its own, so those run such calls.
+        runner: OnThread = OnThread(
+            self.loop, None, lambda: contextvars.Context().run(self.work, take_own_call, runner)
+        )
         for _ in range(count):
-            self.spawn("ucrpc-handler", lambda: self.work(inbox.take))
+            self.spawn("ucrpc-handler", lambda: self.work(inbox.take, runner))
 
     def spawn(self, name: str, run: Callable[[], None]) -> None:
         """Starts a thread that the server waits for when it closes."""

@@ -19,6 +19,7 @@ from .._core._threads import start_thread, wait_for
 from .._payload._current_call import current
 from ._async_server import AsyncServer
 from ._base_server import GRACE, LINGER, Endpoints, Plan, ServerOptions, check_grace
+from ._runners import OnThread
 from ._service import Servable
 
 _open_servers: set["Server"] = set()
@@ -72,7 +73,7 @@ class Server:
     def _serve_in_order(self, plan: Plan) -> None:
         with contextlib.closing(_native.Host(plan.settings.max_message)) as host:
             self._started.set_result(plan.start(lambda _: self._inbox, host))
-            plan.work(functools.partial(host.take, self._inbox), host)
+            plan.work(functools.partial(host.take, self._inbox), OnThread(plan.loop, host))
 
     async def _serve_on_loop(self, address: Endpoints, services: Sequence[Servable], options: ServerOptions) -> None:
         self._on_loop = AsyncServer(address, *services, **options)

@@ -111,6 +111,11 @@ class Gate:
                 self._readers.add(load)
                 self._advance()
 
+    def running_load(self) -> _native.Request | None:
+        """The load whose own calls may enter now."""
+        with self._lock:
+            return self._loads[-1].request if self._loads and self._writer is None else None
+
     def allow_own_loads(self, load: Visitor) -> bool:
         """Returns false if they were allowed already."""
         with self._lock:

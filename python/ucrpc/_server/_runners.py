@@ -100,10 +100,19 @@ class OnLoop(Runner):
 
 
 class OnThread(Runner):
-    """`loop` gives the loop for async interceptors and `into`. With a `host`, waiting serves the connections."""
+    """`loop` gives the loop for async interceptors and `into`. With a `host`, waiting serves the connections.
 
-    def __init__(self, loop: Callable[[], asyncio.AbstractEventLoop], host: _native.Host | None = None):
+    `meanwhile` runs now and then while the thread waits for a permit.
+    """
+
+    def __init__(
+        self,
+        loop: Callable[[], asyncio.AbstractEventLoop],
+        host: _native.Host | None = None,
+        meanwhile: Callable[[], None] = lambda: None,
+    ):
         self._loop = loop
+        self._meanwhile = meanwhile
         self.host = host
         self.pause = self._pause
 
@@ -121,7 +130,8 @@ class OnThread(Runner):
         return True
 
     async def _pause(self, op: _native.Op, request: _native.Request) -> None:
-        self._ends_soon(op)
+        if not self._ends_soon(op):
+            self._meanwhile()
         check_alive(request)
 
     async def acquire(self, claim: _native.Claim, request: _native.Request, owner: Owner) -> None:
