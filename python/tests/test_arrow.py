@@ -343,12 +343,14 @@ def test_a_categorical_of_pandas_keeps_its_codes_or_is_refused() -> None:
     whole = pa.record_batch(
         {"label": labels, "mail": pa.array(MAILS[:4]).dictionary_encode()}, metadata={"pandas": described}
     )
-    for sent in (whole.slice(0, 3), pa.Table.from_batches([whole.slice(0, 1), whole.slice(1, 0), whole.slice(1, 2)])):
+    chunks = [whole.slice(0, 1), whole.slice(1, 0), whole.slice(1, 2)]
+    own = chunks[2].set_column(0, "label", pa.DictionaryArray.from_arrays([0, 2], ["cat", "dog", "fox"]))
+    for sent in (whole.slice(0, 3), pa.Table.from_batches(chunks), pa.Table.from_batches([chunks[0], own])):
         stream = _arrow.write(sent)
         assert mails_in(stream) == {0, 1, 2}
         assert _arrow.read(pa.Table, stream)["label"].combine_chunks().equals(labels[:3])
 
-    for sent in (whole.slice(2), pa.Table.from_batches([whole]).slice(0, 2)):
+    for sent in (whole.slice(2), pa.Table.from_batches([whole, whole]).slice(2, 3)):
         with pytest.raises(ValueError, match=r"'label' would lose its unused categories.*as_ordered"):
             _arrow.write(sent)
 

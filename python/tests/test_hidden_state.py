@@ -3,7 +3,9 @@
 import collections
 import dataclasses
 import functools
+import io
 import logging
+import random
 import re
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -138,7 +140,7 @@ class Checkpoint:
 
 @pytest.mark.parametrize("hint", [dict[str, int], Any, list[dict[str, int]], Checkpoint])
 def test_a_state_dict_keeps_the_versions_of_its_modules(hint: Any) -> None:
-    versions = {"": {"version": 1}, "norm": {"version": 3}}
+    versions = {"": {"version": 1}, "norm": {"version": 3}, "spectral_norm": {"weight": {"version": 1}}}
     state: Any = with_attributes(collections.OrderedDict(a=1), _metadata=versions)
     sent: Any = Checkpoint(state) if hint is Checkpoint else [state] if hint == list[dict[str, int]] else state
     with Remote(hint) as remote:
@@ -217,6 +219,45 @@ def test_a_cached_property_has_the_senders_value_or_fails_its_call(kind: Any, pl
         with pytest.raises(ucrpc.InvalidArgument, match=r"the cached property 'squares' of Cached\w+ gets another"):
             remote.echo(sent)
         assert len(remote.got) == 2
+
+
+def shared_nodes() -> list[Any]:
+    node: list[Any] = []
+    for _ in range(60):
+        node = [node, node]
+    return node
+
+
+CACHES: dict[str, Any] = {
+    "words": lambda: np.array(["a", "bc"]),
+    "pattern": lambda: (re.compile("a+"), Path("a"), logging.getLogger("a")),
+    "graph": shared_nodes,
+    "generator": lambda: np.random.default_rng(1),
+    "random": lambda: random.Random(1),
+    "file": io.StringIO,
+}
+
+
+@dataclasses.dataclass
+class Caching:
+    what: str
+
+    @functools.cached_property
+    def cache(self) -> Any:
+        return CACHES[self.what]()
+
+
+@pytest.mark.parametrize("what", CACHES)
+def test_a_cache_whose_state_no_digest_shows_is_refused_before_it_leaves(what: str) -> None:
+    sent = Caching(what)
+    assert sent.cache is not None
+    with Remote(Caching) as remote:
+        if what in ("words", "pattern", "graph"):
+            assert remote.echo(sent) == sent
+            return
+        with pytest.raises(ucrpc.InvalidArgument, match="'cache' of Caching cannot be compared") as refusal:
+            remote.echo(sent)
+        assert refusal.value.did_not_run
 
 
 def test_a_result_with_a_hook_arrives_in_the_memory_of_into() -> None:

@@ -58,6 +58,26 @@ _recent: tuple[tuple[Any, bytes], ...] = ()
 
 def write(value: Any) -> Any:
     """Copies what the rows of a batch or a table show into a buffer. The program may change its columns afterwards."""
+    message = _message_of(value.schema)
+    stream = _write(value, message)
+    if _CATEGORICAL not in message or not (names := _lost_categories(value, stream)):
+        return stream
+
+    if type(value) is sys.modules["pyarrow"].Table:
+        # Each chunk from Parquet has its own dictionary, and another chunk may use what it does not.
+        for at, field in enumerate(value.schema):
+            if field.name in names:
+                value = value.set_column(at, field, value.column(at).unify_dictionaries())
+        names = _lost_categories(value, stream := _write(value, message))
+    if names:
+        raise Malformed(
+            f"the column {names[0]!r:.80} would lose its unused categories, and get other codes: "
+            "send them all with cat.as_ordered(), or only the values with astype(str)"
+        )
+    return stream
+
+
+def _write(value: Any, message: bytes) -> Any:
     pyarrow = sys.modules["pyarrow"]
     batches = [value] if type(value) is pyarrow.RecordBatch else value.to_batches()
     if _major(pyarrow.__version__) < _EXPORTS_ALL_VIEWS and any(
@@ -66,11 +86,7 @@ def write(value: Any) -> Any:
         batches = _with_all_buffers(value)
     if "torch" in sys.modules and _device.started_devices():
         _wait_if_pinned(batches)
-    message = _message_of(value.schema)
-    stream = _native.write_arrow(message, batches)
-    if _CATEGORICAL in message:
-        _check_categories(value, stream)
-    return stream
+    return _native.write_arrow(message, batches)
 
 
 def _wait_if_pinned(batches: list[Any]) -> None:
@@ -80,21 +96,22 @@ def _wait_if_pinned(batches: list[Any]) -> None:
         _device.synchronize(_device.current_streams())
 
 
-def _check_categories(value: Any, stream: Any) -> None:
-    """pandas counts the categories to the type, and programs take their codes as labels.
+def _lost_categories(value: Any, stream: Any) -> list[str]:
+    """The categoricals of pandas that have fewer categories in `stream`.
 
-    So unused ones may not be dropped. Nor may they travel, because they can be the texts of other rows.
+    pandas counts the categories to the type, and programs take their codes as labels. So unused ones may not be
+    dropped. Nor may they travel, because they can be the texts of other rows.
     """
     pyarrow, described = sys.modules["pyarrow"], value.schema.pandas_metadata or {}
     names = {it.get("field_name") for it in described.get("columns", ()) if it.get("pandas_type") == "categorical"}
-    sent = pyarrow.table(value) if type(value) is pyarrow.RecordBatch else value
+    batches = [value] if type(value) is pyarrow.RecordBatch else value.to_batches()
+    sent = pyarrow.Table.from_batches(batches, value.schema)
     written = pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
-    for field, ours, theirs in zip(sent.schema, sent.columns, written.columns, strict=True):
-        if field.name in names and pyarrow.types.is_dictionary(field.type) and _categories(theirs) < _categories(ours):
-            raise Malformed(
-                f"the column {field.name!r:.80} would lose its unused categories, and get other codes: "
-                "send them all with cat.as_ordered(), or only the values with astype(str)"
-            )
+    return [
+        field.name
+        for field, ours, theirs in zip(sent.schema, sent.columns, written.columns, strict=True)
+        if field.name in names and pyarrow.types.is_dictionary(field.type) and _categories(theirs) < _categories(ours)
+    ]
 
 
 def _categories(column: Any) -> int:

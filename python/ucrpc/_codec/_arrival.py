@@ -18,7 +18,7 @@ import numpy as np
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _values
-from ._digests import blank_of, digest_of
+from ._digests import blank_of, digest_of, digest_of_cache
 from ._members import (
     ABSENT,
     NATIVE,
@@ -226,9 +226,8 @@ class _Arrival:
             return self._settle_set(got, sent, note, place)
         elif note.members:
             got = self._settle_members(got, sent, note, place)
-        if note.versions is not None and type(got) is dict:
-            got = collections.OrderedDict(got)
-            got._metadata = collections.OrderedDict((name, it.copy()) for name, it in note.versions.items())
+        if note.versions and type(got) is dict:
+            got = _with_versions(got, note)
         if note.state or note.digest or note.caches:
             _refuse(self._other_state(got, note, place))
         return got
@@ -271,8 +270,8 @@ class _Arrival:
         if found := _other_class(got, sent, note, place):
             return found
         sort = sort_of(type(got))
-        if note.versions is not None and type(got) is dict:
-            # Only `settle` gives a dictionary its versions.
+        if note.versions and type(got) is dict and not place.has_any:
+            # Only `settle` gives a dictionary its versions. Under `Any`, its tensors are no longer torch's.
             return _changed(place)
         if not note.digest and sort in ("json", "array", "scalar"):
             is_lost = type(sent) is _Backup and sent.is_lost()
@@ -316,12 +315,21 @@ class _Arrival:
         return _changed(place) if note.digest and not is_converted and digest_of(got) != note.digest else None
 
 
+def _with_versions(state: dict[Any, Any], note: Note) -> Any:
+    result: Any = collections.OrderedDict(state)
+    try:
+        result._metadata = collections.OrderedDict(msgspec.json.decode(note.versions, type=dict[str, dict[str, Any]]))
+    except msgspec.DecodeError:
+        raise Changed("the attribute '_metadata' of OrderedDict does not travel: send dict(value)") from None
+    return result
+
+
 def _other_cache(got: Any, note: Note) -> str | None:
     """Computes the cached properties that had a value at the sender, and names one that differs."""
     kind: Any = type(got)
     for name in sorted(it for it in caches_of(kind) if it in note.caches):
         try:
-            if digest_of(getattr(got, name)) != note.caches[name]:
+            if digest_of_cache(got, name, getattr(got, name)) != note.caches[name]:
                 return name
         except Exception:
             # The program's own code may raise anything, as when it opens a file that only the sender has.

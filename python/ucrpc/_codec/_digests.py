@@ -16,7 +16,7 @@ import logging
 import re
 import threading
 import types
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
@@ -86,26 +86,55 @@ def _name_of(value: Any) -> str | None:
 
 def digest_of(value: Any) -> str:
     """Equal values have one digest in every process. Raises `Malformed` for state that cannot be compared."""
-    return _digest(value).hex()
+    return _Digests(is_strict=False).of(value).hex()
 
 
-def _digest(value: Any) -> bytes:
+def digest_of_cache(owner: Any, name: str, value: Any) -> str:
+    """Raises `Malformed` unless the digest stands for all of the value. The text of a file or a generator does not."""
+    try:
+        return _Digests(is_strict=True).of(value).hex()
+    except (TypeError, ValueError, RecursionError):
+        raise Malformed(
+            f"the cached property {name!r} of {type(owner).__name__} cannot be compared: delete it before the call"
+        ) from None
+
+
+class _Digests:
+    """Hashes each part of one value once, however often the value refers to it."""
+
+    def __init__(self, is_strict: bool):
+        self.is_strict = is_strict
+        # By their ids, which stay theirs while they are kept here.
+        self._known: dict[int, tuple[bytes, Any]] = {}
+
+    def of(self, value: Any) -> bytes:
+        if type(value) in NATIVE:
+            return _hash(value, self.of, self.is_strict)
+        if id(value) not in self._known:
+            self._known[id(value)] = _hash(value, self.of, self.is_strict), value
+        return self._known[id(value)][0]
+
+
+def _hash(value: Any, digest: Callable[[Any], bytes], is_strict: bool) -> bytes:
     kind: Any = type(value := _simplest(value))
     sort = sort_of(kind)
     parts: list[Any]
     if kind in NATIVE:
         parts = [ascii(int(value) if kind is float and value.is_integer() else value).encode()]
     elif sort in ("list", "set"):
-        parts = [sort.encode(), *(list if sort == "list" else sorted)(map(_digest, value))]
+        parts = [sort.encode(), *(list if sort == "list" else sorted)(map(digest, value))]
     elif sort == "dict":
-        parts = [b"dict", *sorted(_digest(key) + _digest(it) for key, it in value.items())]
+        arrange = list if is_strict and kind is collections.OrderedDict else sorted
+        parts = [b"dict", *arrange(digest(key) + digest(it) for key, it in value.items())]
     elif sort in ("record", "model"):
-        parts = [_digest(fields_of(value)), _digest(state_of(value))]
+        parts = [digest(fields_of(value)), digest(attributes_of(value) if is_strict else state_of(value))]
     elif sort == "array":
         array = _on_host(value)
-        parts = [_digest([array.dtype.name, array.shape]), _ndarrays.packed(array).ravel().view("u1")]
+        is_other = is_strict and array.dtype.kind in "OSUTMm"
+        content = digest(array.tolist()) if is_other else _ndarrays.packed(array).ravel().view("u1")
+        parts = [digest([array.dtype.name, array.shape]), content]
     else:
-        parts = [_digest([label_of(kind), *_contents(value)])]
+        parts = [digest([label_of(kind), *_contents(value, is_strict)])]
 
     whole = hashlib.sha256()
     for part in parts:
@@ -126,7 +155,7 @@ def _on_host(value: Any) -> Any:
     return array
 
 
-def _contents(value: Any) -> tuple[str | None, dict[str, Any]]:
+def _contents(value: Any, is_strict: bool = False) -> tuple[str | None, dict[str, Any]]:
     """The text and the attributes of any other object. It needs no text if it consists of its attributes."""
     if isinstance(value, enum.Enum):
         return value.name, {}
@@ -136,6 +165,9 @@ def _contents(value: Any) -> tuple[str | None, dict[str, Any]]:
     if kind is re.Pattern:
         return f"{value.pattern!r} {value.flags}", {}
     if kind.__new__ is not object.__new__ or not (kind.__dictoffset__ or hasattr(kind, "__slots__")):
+        if is_strict:
+            # This raises unless the value could travel as a scalar, so that its text is all of it.
+            _values.encode(value)
         return str(value), {} if callable(value) else getattr(value, "__dict__", {})
     state: Any = object.__getstate__(value)
     return None, (state[0] or {}) | state[1] if type(state) is tuple else state or {}

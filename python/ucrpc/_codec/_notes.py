@@ -4,18 +4,19 @@ The notes follow the JSON as white space, which `docs/internals/wire-format.md` 
 """
 
 import collections
+import contextlib
 import enum
 import functools
 import zlib
 from collections.abc import Iterable, Set
-from typing import Any, TypeAlias, cast
+from typing import Any
 
 import msgspec
 
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _json, _values
-from ._digests import digest_of, is_shown, state_of
+from ._digests import digest_of, digest_of_cache, is_shown, state_of
 from ._members import (
     ABSENT,
     NATIVE,
@@ -50,8 +51,6 @@ _SHORT = 1024
 
 TOO_DEEP = "it is nested too deeply to be compared"
 
-_Versions: TypeAlias = dict[str, dict[str, int | str | bool | None]] | None
-
 
 class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """Describes one part of a value. JSON's own scalars have none, nor do lists and dictionaries of them."""
@@ -73,8 +72,8 @@ class Note(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
     """Replaces `members` in a list whose items all have this note, which has no `members`, `keys` or `versions`."""
     caches: dict[str, str] = {}
     """The digest of each cached property that has a value, which the program may have set or changed."""
-    versions: _Versions = None
-    """The `_metadata` of torch's `state_dict`. Without it, modules take their weights for those of an old release."""
+    versions: str = ""
+    """The `_metadata` of torch's `state_dict` as JSON. Without it, modules take their weights for old ones."""
 
 
 _decode = msgspec.json.Decoder(dict[str, Note]).decode
@@ -101,7 +100,7 @@ def are_needed(classes: tuple[Any, ...], annotated: Set[str]) -> bool:
 
 def _may_hide_state(kind: Any) -> bool:
     inside = restorer_of(kind).classes if sort_of(kind) == "model" else [kind]
-    return kind is collections.OrderedDict or any(map(caches_of, inside))
+    return kind is collections.OrderedDict or any(caches_of(it) or _values.may_have_state_dict(it) for it in inside)
 
 
 def add(message: bytes, values: dict[str, Any]) -> bytes:
@@ -242,7 +241,9 @@ def _of_dumped(value: Any, plain: Any, place: str) -> Note | None:
 
 def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
     kind: Any = type(value)
-    caches = {name: digest_of(it) for name, it in filled_caches(value).items()} if caches_of(kind) else {}
+    caches = (
+        {name: digest_of_cache(value, name, it) for name, it in filled_caches(value).items()} if caches_of(kind) else {}
+    )
     if sort in ("record", "model"):
         # The encoder has refused the attributes of a record without a hook.
         state = state_of(value) if (note := _of_class(kind)).is_watched or sort == "model" else {}
@@ -260,11 +261,13 @@ def _note(value: Any, sort: Sort, members: dict[int, Note]) -> Note | None:
     return note
 
 
-def _versions_of(state: Any) -> _Versions:
-    try:
-        return cast(_Versions, msgspec.convert(vars(state).get("_metadata"), _Versions))
-    except msgspec.ValidationError:
-        raise Malformed("the attribute '_metadata' of OrderedDict does not travel: send dict(value)") from None
+def _versions_of(state: Any) -> str:
+    if (versions := vars(state).get("_metadata")) is None:
+        return ""
+    with contextlib.suppress(TypeError):
+        if _values.are_equal(versions, msgspec.json.decode(text := msgspec.json.encode(versions))):
+            return text.decode()
+    raise Malformed("the attribute '_metadata' of OrderedDict does not travel: send dict(value)")
 
 
 def labels_of_keys(keys: Iterable[Any]) -> list[str]:

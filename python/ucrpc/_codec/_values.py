@@ -424,6 +424,12 @@ def _fields_with_tensors(model: Any) -> dict[str, Any]:
     return {name: it.annotation for name, it in model.model_fields.items() if _has_tensors(it.annotation, set())}
 
 
+def may_have_state_dict(kind: Any) -> bool:
+    """Returns true for a model with a field such as `dict[str, torch.Tensor]`."""
+    hints = _fields_with_tensors(kind).values() if is_model(kind) else ()
+    return any(typing.get_origin(it) in (dict, collections.OrderedDict, Mapping) for it in hints)
+
+
 def _has_tensors(hint: Any, seen: set[Any]) -> bool:
     members: Any = typing.get_args(hint)
     if is_model(hint) and hint not in seen:
