@@ -156,6 +156,19 @@ def test_a_state_dict_keeps_the_versions_of_its_modules(hint: Any) -> None:
             remote.echo(sent)
 
 
+def test_a_frozen_state_dict_keeps_the_versions_of_its_modules() -> None:
+    state = with_attributes(collections.OrderedDict(w=np.ones(2)), _metadata={"": {"version": 2}})
+    with Remote(dict[str, np.ndarray]) as remote:
+        assert remote.echo(ucrpc.freeze(state))._metadata == {"": {"version": 2}}
+
+
+@pytest.mark.parametrize("slots", [False, True])
+def test_a_class_that_would_arrive_without_its_cached_hash_is_no_annotation(slots: bool) -> None:
+    kind = attrs.make_class("Key", ["name"], frozen=True, hash=True, cache_hash=True, slots=slots)
+    with pytest.raises(TypeError, match="remove cache_hash=True"):
+        signature_for(set[kind])  # type: ignore[valid-type]
+
+
 class Cached:
     __slots__ = ()
     n: int

@@ -110,7 +110,7 @@ def _lost_categories(value: Any, stream: Any) -> list[str]:
     return [
         field.name
         for field, ours, theirs in zip(sent.schema, sent.columns, written.columns, strict=True)
-        if field.name in names and pyarrow.types.is_dictionary(field.type) and _categories(theirs) < _categories(ours)
+        if field.name in names and not getattr(field.type, "ordered", True) and _categories(theirs) < _categories(ours)
     ]
 
 

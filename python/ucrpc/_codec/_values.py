@@ -351,6 +351,8 @@ def _parts(part: Any, seen: set[int]) -> Iterator[Any]:
 def _check(part: Any) -> None:
     if isinstance(part, kinds.DictType) and not isinstance(part.key_type, _KEYS):
         raise TypeError("the keys of a dictionary must be strings, numbers or enums, of one type")
+    if isinstance(part, kinds.DataclassType) and _caches_hash(typing.get_origin(part.cls) or part.cls):
+        raise TypeError(f"{part.cls.__name__} would arrive without the attribute for its hash: remove cache_hash=True")
     if not isinstance(part, kinds.CustomType) or part.cls in (object, np.ndarray):
         return
 
@@ -361,6 +363,11 @@ def _check(part: Any) -> None:
         _arrow.check_version()
     elif not (is_tensor(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
         raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
+
+
+def _caches_hash(kind: Any) -> bool:
+    """Only the constructor of such a class of attrs prepares the cache, and msgspec does not call that."""
+    return "_attrs_cached_hash" in getattr(getattr(kind.__hash__, "__code__", None), "co_names", ())
 
 
 def _check_pydantic() -> None:

@@ -1,6 +1,9 @@
 """Immutable shared memory, from which arrays travel without a copy."""
 
+import collections
+import copy
 from collections.abc import Mapping
+from typing import Any, cast
 
 from .. import _native
 from .._arrays import _dlpack, _dtypes, _ndarrays
@@ -25,7 +28,12 @@ def freeze(arrays: Mapping[str, ArrayLike]) -> dict[str, Array]:
         pieces.append((offset, _ndarrays.packed(array)))
         end = offset + array.nbytes
     buffer = _native.freeze(max(end, 1), pieces)
-    return {
+    frozen: Any = {
         name: _dlpack.over(buffer, offset, _dtypes.name_of(array.dtype), array.shape)
         for name, (offset, array) in zip(originals, pieces, strict=True)
     }
+    if type(arrays) is collections.OrderedDict and "_metadata" in vars(arrays):
+        # This is a `state_dict` of torch, whose modules need their versions.
+        frozen = collections.OrderedDict(frozen)
+        frozen._metadata = copy.deepcopy(vars(arrays)["_metadata"])
+    return cast(dict[str, Array], frozen)
