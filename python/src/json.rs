@@ -7,6 +7,7 @@ pub(crate) mod lists;
 pub(crate) mod marks;
 pub(crate) mod packed;
 pub(crate) mod paths;
+pub(crate) mod plain;
 pub(crate) mod references;
 pub(crate) mod scalars;
 pub(crate) mod tokens;

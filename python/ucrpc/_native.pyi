@@ -44,11 +44,13 @@ __all__ = [
     "Wait",
     "add_details",
     "apply_unset",
+    "are_forms_of",
     "check_arrow",
     "check_views",
     "compile_protos",
     "copy_of",
     "copy_pieces",
+    "copy_plain",
     "decode_token",
     "describe",
     "describe_tensor",
@@ -61,6 +63,7 @@ __all__ = [
     "has_long_integer",
     "import_name",
     "is_list_of",
+    "is_plain",
     "log_to",
     "names_at",
     "names_in",
@@ -442,6 +445,9 @@ def find_marks(message: bytes, plain: object, parse: Callable[[bytes], Any]) -> 
 def note_unset(model: object, dumped: object, opener: Callable[[Any], object]) -> None: ...
 def apply_unset(value: object, plain: object, unset: dict[int, list[str]], opener: Callable[[Any], object]) -> None: ...
 def has_long_integer(message: bytes) -> bool: ...
+def is_plain(value: object) -> bool: ...
+def copy_plain(value: Any) -> Any: ...
+def are_forms_of(fields: list[Any], forms: list[Any], keys: tuple[str, ...]) -> bool: ...
 def is_list_of(value: object, kind: type, depth: int) -> bool: ...
 def add_details(error: _Failure, details: list[tuple[str, bytes]]) -> _Entries: ...
 def encode_metadata(given: object) -> _Entries: ...

@@ -7,7 +7,6 @@ Any other difference fails the call. That includes the work of a model's validat
 import collections
 import dataclasses
 import functools
-import itertools
 import typing
 from collections.abc import Iterator, Set
 from typing import Any, NoReturn
@@ -15,6 +14,7 @@ from typing import Any, NoReturn
 import msgspec
 import numpy as np
 
+from .. import _native
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _values
@@ -146,12 +146,10 @@ class _Arrival:
         return dict(zip(plain, items, strict=True)) if type(plain) is dict else items
 
     def _copy(self, plain: Any) -> Any:
+        if not self._unset and _native.is_plain(plain):
+            return _native.copy_plain(plain)
         if type(plain) is list:
-            if NATIVE.issuperset(map(type, plain)):
-                return plain.copy()
-            members = itertools.chain.from_iterable(map(dict.values, plain))
-            is_table = set(map(type, plain)) == {dict} and not self._unset and NATIVE.issuperset(map(type, members))
-            return list(map(dict.copy if is_table else self._copy, plain))
+            return plain.copy() if NATIVE.issuperset(map(type, plain)) else list(map(self._copy, plain))
         if type(plain) is dict:
             copy = plain.copy()
             for key, it in plain.items():
@@ -199,7 +197,7 @@ class _Arrival:
     def settle(self, got: Any, sent: Any, note: Note, place: _Place) -> Any:
         """Returns `got` or its replacement. No hook of a class around it has seen it."""
         kind: Any = type(got)
-        if note.is_watched and not note.members and (table := table_of(kind)) and table.has_members_of(got, sent):
+        if note.is_watched and not note.members and (table := table_of(kind)) and table.has_form(got, sent):
             if found := _other_class(got, sent, note, place) or self._other_state(got, note, place):
                 raise Changed(found)
             return got

@@ -6,11 +6,12 @@ import functools
 import pathlib
 from collections.abc import Callable, Collection, Mapping, Set
 from itertools import chain
-from operator import attrgetter, is_, itemgetter
+from operator import attrgetter, itemgetter
 from typing import Any, Literal, TypeAlias
 
 import numpy as np
 
+from .. import _native
 from .._arrays import _arrow, _ndarrays
 from .._arrays._cursor import have_same_bytes
 from .._arrays._device import OnDevice
@@ -121,19 +122,11 @@ def are_equal_scalars(value: Any, plain: Any) -> bool:
     return type(value) in NATIVE and type(plain) in NATIVE and bool(value == plain)
 
 
-def are_flat(values: list[Any]) -> bool:
-    """Returns true if each value is one of JSON's own scalars or a list of them."""
-    if NATIVE.issuperset(map(type, values)):
-        return True
-    others = [it for it in values if type(it) not in NATIVE]
-    return set(map(type, others)) == {list} and NATIVE.issuperset(map(type, chain.from_iterable(others)))
-
-
 class Table:
     """Reads all fields of a record or a model in one step. A false result means only that they need a closer look."""
 
     def __init__(self, kind: Any, names: Collection[str]):
-        self._keys = list(getattr(kind, "__struct_encode_fields__", names))
+        self._keys = tuple(getattr(kind, "__struct_encode_fields__", names))
         # A model's getters may warn, and a getter with one name returns no tuple.
         read = (itemgetter if is_model(kind) else attrgetter)(*names)
         row = read if len(names) > 1 else lambda it: (read(it),)
@@ -146,21 +139,16 @@ class Table:
         except (AttributeError, KeyError):
             return [ABSENT]
 
-    def has_members_of(self, value: Any, form: Any) -> bool:
-        """Returns true if the fields are the very objects in the dictionary `form`."""
+    def has_form(self, value: Any, form: Any) -> bool:
+        """Returns true if the fields equal the members of the dictionary `form`."""
         try:
-            return type(form) is dict and [*form] == self._keys and all(map(is_, self._row(value), form.values()))
+            return _native.are_forms_of([*self._row(value)], [form], self._keys)
         except (AttributeError, KeyError):
             return False
 
     def have_forms(self, values: list[Any], forms: list[Any]) -> bool:
-        """Returns true if the fields of each instance equal the members of its dictionary in `forms`."""
-        # No dictionary has a key twice, so each has all keys if they have them as often as there are dictionaries.
-        are_dicts = len(values) == len(forms) and set(map(type, forms)) == {dict}
-        if not are_dicts or [*chain.from_iterable(forms)] != self._keys * len(forms):
-            return False
-        ours, theirs = self.fields(values), [*chain.from_iterable(map(dict.values, forms))]
-        return all(map(is_, ours, theirs)) or (are_flat(ours + theirs) and ours == theirs)
+        """Does the same for each instance and its dictionary."""
+        return _native.are_forms_of(self.fields(values), forms, self._keys)
 
 
 @functools.lru_cache(maxsize=1024)

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from .. import _native
 from .._arrays import _device
 from .._arrays._layout import Malformed
 from . import _json, _values
@@ -22,7 +23,6 @@ from ._members import (
     NATIVE,
     Sort,
     are_equal_scalars,
-    are_flat,
     attributes_of,
     fields_of,
     has_form,
@@ -184,10 +184,11 @@ def _of_value(value: Any) -> Note | None:
         plain = _json.decode(message, {name: _device.unwrap(it) for name, it in arrays.items()})
         return _of_dumped(value, plain, kind.__name__)
 
-    items = form.values() if type(form) is dict else form
     members = {}
-    if not NATIVE.issuperset(kinds := set(map(type, items))) and not all(map(_values.is_array, kinds - NATIVE)):
-        members = {at: note for at, it in enumerate(items) if type(it) not in NATIVE and (note := _of_value(it))}
+    if not _native.is_plain(form):
+        items = form.values() if type(form) is dict else form
+        if noted := {it for it in set(map(type, items)) - NATIVE if sort_of(it) != "array"}:
+            members = {at: note for at, it in enumerate(items) if type(it) in noted and (note := _of_value(it))}
     if sort == "record" and not members and form is getattr(value, "__dict__", None):
         # Its attributes are exactly its fields.
         return _of_class(kind)
@@ -201,12 +202,12 @@ def _of_class(kind: Any) -> Note:
 
 
 def _of_each(items: list[Any]) -> Note | None:
-    """The note that all items share, if they are instances of one class with flat fields and no other state."""
+    """The note that all items share, if they are instances of one class with plain fields and no other state."""
     kind: Any = type(items[0])
     if not (table := table_of(kind)) or set(map(type, items)) != {kind}:
         return None
     sort = sort_of(kind)
-    if (sort == "model" and not restorer_of(kind).dumps_its_fields) or not are_flat(table.fields(items)):
+    if (sort == "model" and not restorer_of(kind).dumps_its_fields) or not _native.is_plain(table.fields(items)):
         return None
     has_state = any(map(attributes_of, items)) if sort == "model" else reader_of(kind).may_have_attributes(items)
     return None if has_state or (caches_of(kind) and any(map(filled_caches, items))) else _of_class(kind)

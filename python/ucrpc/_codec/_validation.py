@@ -214,8 +214,11 @@ def flags_for(count: int, classes: tuple[Any, ...], keys: bytes = b"") -> bytes:
 
 def flags_in(message: bytes, has_notes: bool) -> dict[str, tuple[bool, bool]]:
     """For each argument, whether its sender has found keys that are no strings, and a value that would change."""
+    if has_notes and message[: message.rfind(ROW)].endswith(ROW):
+        # The notes replace the last row, and the one before is empty.
+        return {}
     keys, changes = [b"", b"", *_notes.rows_of(message)][-2:]
-    if not changes or (has_notes and not keys):
+    if not changes:
         return {}
     return {
         name: (keys[at : at + 1] == _CHANGES, changes[at : at + 1] == _CHANGES and not has_notes)
