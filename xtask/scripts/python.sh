@@ -67,7 +67,7 @@ build)
     (cd ../../benches/wide/proto && "$bin/python" -m ucrpc.gen wide.proto -o "$out/generated")
     "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
     cd ..
-    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc benches/wide examples/sharded examples/beside_grpcio \
+    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc benches/wide benches/serving examples/sharded examples/beside_grpcio \
         tests/test_*.py tests/servers.py tests/support.py
     ;;
 test)
