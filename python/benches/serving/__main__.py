@@ -38,10 +38,8 @@ def _options() -> argparse.Namespace:
 
 def _measure(row: Row, lab: Lab, earlier: Lab | None, options: argparse.Namespace) -> dict[str, list[Figures]]:
     """Returns the figures of each side in each round. The sides take turns going first."""
-    sides = [(name, lab, job) for name, job in row.ours.items()]
-    if earlier is None:
-        sides += [(name, lab, job) for name, job in row.peers.items()]
-    else:
+    sides = [(name, lab, job) for name, job in (row.ours | row.peers).items()]
+    if earlier:
         sides += [(name + BEFORE, earlier, job) for name, job in row.ours.items()]
 
     results: dict[str, list[Figures]] = {name: [] for name, _, _ in sides}
@@ -82,6 +80,8 @@ def main() -> int:
         lab = Lab(sys.executable, Path(folder, "now"), options.tuned)
         earlier = Lab(options.before, Path(folder, "before"), options.tuned) if options.before else None
         for row in selected:
+            if earlier:
+                row = row.without_peers()
             try:
                 results = _measure(row, lab, earlier, options)
             except Failure as failure:

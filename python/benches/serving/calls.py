@@ -1,15 +1,18 @@
 """Echoes of `size` bytes with a blocking client.
 
 The variant `bare` makes calls back to back, and `guarded` adds credentials, an authenticator and a client's
-interceptor to those. `futures` starts `count` calls a second at random times, and its peer is `grpcio`.
+interceptor to those. `futures` starts `count` calls a second at random times. Its peers are `grpcio`, and
+`local`, in which a second thread gives each future its result without a call.
 """
 
 import contextlib
 import functools
+import queue
 import random
+import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import grpc
@@ -92,9 +95,27 @@ def _at_random(job: Job, start: Callable[[], Any], is_right: Callable[[Any], boo
     window.report(len(counted), counted)
 
 
+def _without_calls(request: Msg) -> Callable[[], Future[Msg]]:
+    pending: queue.SimpleQueue[Future[Msg]] = queue.SimpleQueue()
+
+    def settle() -> None:
+        while True:
+            pending.get().set_result(request)
+
+    def start() -> Future[Msg]:
+        future: Future[Msg] = Future()
+        pending.put(future)
+        return future
+
+    threading.Thread(target=settle, daemon=True).start()
+    return start
+
+
 def call(job: Job) -> None:
     request = Msg(data=random.randbytes(job.size))
     data = request.data
+    if job.library == "local":
+        return _at_random(job, _without_calls(request), lambda reply: reply.data == data)
     if job.library == "grpcio":
         method = grpc_peer.method(grpc.insecure_channel(job.target), "Echo")
         return _at_random(job, lambda: method.future(request), lambda reply: reply.data == data)

@@ -18,6 +18,11 @@ class Row:
     ours: dict[str, Job]
     peers: dict[str, Job]
 
+    def without_peers(self) -> "Row":
+        """Keeps the sides that use ucrpc, even those that were peers."""
+        ours = {name: job for name, job in (self.ours | self.peers).items() if job.library == "ucrpc"}
+        return dataclasses.replace(self, ours=ours, peers={})
+
 
 def _on_both(job: Job) -> dict[str, Job]:
     return {name: dataclasses.replace(job, scheme=scheme) for name, scheme in TRANSPORTS.items()}
@@ -54,6 +59,7 @@ def rows(seed: int) -> Iterator[Row]:
     for nominal in 1000, 5000:
         job = Job("calls", "ucrpc", "futures", draw(nominal), draw(200))
         peers = {"grpcio": dataclasses.replace(job, library="grpcio")}
+        peers["the futures alone"] = dataclasses.replace(job, library="local")
         yield Row(f"futures: {nominal} a second", f"{job.count} a second", "call", {"shared memory": job}, peers)
 
     for name, nominal, count in ("1 MiB", 1 << 20, 100), ("16 KiB", 16 << 10, 2000):
