@@ -21,7 +21,8 @@ pub(crate) struct Item {
     pub(crate) attachment: Segments,
     /// If this is set, the item stands for all blocks of the file's range.
     file: Option<Box<OpenFile>>,
-    watched: Option<StreamSender<()>>,
+    /// Few items have this, and each moves several times on its way.
+    watched: Option<Box<StreamSender<()>>>,
 }
 
 impl Item {
@@ -61,7 +62,7 @@ impl Item {
     /// Returns a stream that ends when this item has left its queue, or when the whole range of its file has been read.
     pub(crate) fn watch(&mut self) -> Streaming<()> {
         let (watched, end) = Streaming::channel(1);
-        self.watched = Some(watched);
+        self.watched = Some(Box::new(watched));
         end
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod forms;
 
 use std::io::Read;
 
+use memchr::memmem;
 use pyo3::{
     exceptions::{PyBufferError, PyTypeError, PyValueError},
     intern,
@@ -108,6 +109,14 @@ pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
         Err(error) if error.is_instance_of::<PyTypeError>(py) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// A whole message of a stream: the JSON, the description and the arrays. Returns `None` if [`pack`] does, or if Arrow's data is among
+/// the arrays, because that travels as an attachment.
+#[pyfunction]
+pub(crate) fn pack_item(message: &[u8], arrays: &Bound<'_, PyDict>) -> PyResult<Option<Buffer>> {
+    let packed = pack(arrays)?.filter(|packed| memmem::find(&packed.description, ARROW.as_bytes()).is_none());
+    Ok(packed.map(|it| Buffer::immutable([message, b"\n", &it.description, b"\n", &it.attachment].concat().into())))
 }
 
 /// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description, and has none

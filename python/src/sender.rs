@@ -4,6 +4,7 @@ use std::{
     cell::Cell,
     collections::VecDeque,
     future::poll_fn,
+    pin::pin,
     sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
     time::{Duration, Instant},
@@ -47,6 +48,9 @@ const GROUPS_AHEAD: usize = 4;
 
 /// The producer of a message with more bytes of arrays is not ahead at all.
 const LARGE_ITEM: usize = 2 << 20;
+
+/// A message of up to this many bytes costs so little to copy that it may be copied again if it finds no room.
+const SHORT: usize = 1 << 10;
 
 /// How long a producer that always finds room may keep an event loop from its other tasks, and from sending the messages. An
 /// iteration of the loop takes about a hundredth of this.
@@ -115,6 +119,21 @@ impl Sender {
         })
     }
 
+    /// Sends short `bytes`, such as a token, without a future on the heap. Returns false and changes nothing for any other message, and
+    /// for one that completes a group or finds no room.
+    fn try_send_short(&self, encoded: &Bound<'_, PyAny>) -> bool {
+        let Some(bytes) = encoded.cast::<PyBytes>().ok().map(|it| it.as_bytes()) else { return false };
+        let mut queue = lock(&self.0);
+        let Some(queue) = queue.as_mut().filter(|it| bytes.len() <= SHORT && it.ungrouped + bytes.len() < GROUP) else {
+            return false;
+        };
+        let item = Item::new(Bytes::copy_from_slice(bytes));
+        let polled = pin!(queue.items.send(item)).poll(&mut Context::from_waker(Waker::noop()));
+        let is_sent = matches!(polled, Poll::Ready(Ok(())));
+        queue.ungrouped += if is_sent { bytes.len() } else { 0 };
+        is_sent
+    }
+
     /// Returns true once in each [`TIME_SLICE`] in which no other producer has sent from this thread. A task has one sender, so a
     /// message of another one shows that it has been suspended.
     fn has_used_its_slice(&self) -> bool {
@@ -152,9 +171,13 @@ impl Sender {
     /// Like `send`, but gives `None` instead of an operation if the message has found room at once. A producer that has had its
     /// thread to itself for [`TIME_SLICE`] gets an operation all the same, which lets the other tasks of an event loop run.
     fn send_at_once(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Option<Op>> {
+        let after_sending = || self.has_used_its_slice().then(|| Op::new(yield_once()).light(true));
+        if self.try_send_short(encoded) {
+            return Ok(after_sending());
+        }
         let mut sending = Box::pin(self.send_encoded(encoded)?);
         Ok(match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Ok(true)) => self.has_used_its_slice().then(|| Op::new(yield_once()).light(true)),
+            Poll::Ready(Ok(true)) => after_sending(),
             Poll::Ready(other) => Some(Op::new(async { other }).light(true)),
             Poll::Pending => Some(Op::new(sending).light(true)),
         })
@@ -195,10 +218,18 @@ fn yield_once() -> impl Future<Output = Result<bool, Status>> {
     })
 }
 
+/// The bytes of an `Encoded` that is a message in one buffer.
+fn whole_message(encoded: &Bound<'_, PyAny>) -> Option<Bytes> {
+    match encoded.cast::<PyBytes>() {
+        Ok(bytes) => Some(Bytes::copy_from_slice(bytes.as_bytes())),
+        Err(_) => encoded.cast::<Buffer>().ok()?.get().bytes(),
+    }
+}
+
 /// Returns the item for an `Encoded`, and the file that must still be read as its attachment.
 fn to_item(encoded: &Bound<'_, PyAny>) -> PyResult<(Item, Option<Box<OpenFile>>)> {
-    if let Ok(bytes) = encoded.cast::<PyBytes>() {
-        return Ok((Item::new(Bytes::copy_from_slice(bytes.as_bytes())), None));
+    if let Some(message) = whole_message(encoded) {
+        return Ok((Item::new(message), None));
     }
     if let Ok(file) = encoded.cast::<OpenFile>() {
         return Ok((Item::of_file(file.get().clone()), None));

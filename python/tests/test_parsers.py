@@ -6,6 +6,7 @@ import json
 import math
 import random
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
@@ -50,6 +51,18 @@ def test_any_arrays_come_back() -> None:
     for _ in range(1000):
         arrays = random_arrays(chance)
         assert outline(_json.decode(*_json.from_item(_native.Unread(encode_item(arrays))))) == outline(arrays)
+
+
+def test_an_item_with_small_arrays_has_the_same_bytes_on_both_paths() -> None:
+    chance = random.Random(3)
+    for _ in range(300):
+        arrays = random_arrays(chance)
+        item: Any = _native.pack_item(*_json.encode(arrays))
+        assert bytes(item) == encode_item(arrays)
+
+    numbers = np.arange(8)
+    for other in numbers[::2], numbers.astype(">i4"), np.zeros(1 << 15, "int8"), np.zeros(8, _dtypes.ARROW):
+        assert _native.pack_item(b"{}", {"small": numbers, "other": other}) is None
 
 
 @pytest.mark.usefixtures("place_of_description")

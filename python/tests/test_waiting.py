@@ -14,6 +14,8 @@ from probe_rpc import AsyncProbeClient, Note
 from support import PATIENCE, listen_address
 
 import ucrpc
+from ucrpc import _native
+from ucrpc._core._reactor import finish, wait_for
 
 READERS = 50
 
@@ -111,3 +113,26 @@ def test_a_cancelled_read_raises_with_the_message_of_its_cancellation(address: s
             assert (await anext(stream)).number == 2
 
     asyncio.run(main())
+
+
+def test_a_short_message_that_finds_no_room_is_sent_once_and_in_order() -> None:
+    sender, stream = _native.pipe()
+    # That is more than the queue holds, so some of the sends wait.
+    messages = [str(it).encode() for it in range(1000)]
+
+    async def send() -> None:
+        for message in messages:
+            assert (sending := sender.send_at_once(message)) is None or await finish(sending)
+        sender.finish()
+
+    async def receive() -> list[bytes]:
+        sending = asyncio.create_task(send())
+        received: list[bytes] = []
+        while True:
+            await wait_for(stream)
+            if (message := stream.pop()) is None:
+                await sending
+                return received
+            received.append(message.read())
+
+    assert asyncio.run(receive()) == messages

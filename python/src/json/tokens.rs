@@ -38,13 +38,18 @@ pub(crate) fn encode_token<'py>(
 #[pyfunction]
 pub(crate) fn decode_token(item: &Unread, kind: &Bound<'_, PyAny>) -> PyResult<Option<Py<PyAny>>> {
     let py = kind.py();
-    let Some(text) = lock(&item.0).only_piece().filter(|text| text.len() < LONG_TEXT).cloned() else { return Ok(None) };
-    match &*text {
+    let pieces = lock(&item.0);
+    let Some(text) = pieces.only_piece().filter(|text| text.len() < LONG_TEXT) else { return Ok(None) };
+    match &**text {
+        // Only a string without escapes can be borrowed.
+        [b'"', inner @ .., b'"'] if kind.is(PyString::type_object(py)) && !inner.contains(&b'\\') => {
+            serde_json::from_slice::<&str>(text).ok().map(|it| it.into_py_any(py)).transpose()
+        }
         [b'"', .., b'"'] if kind.is(PyString::type_object(py)) => {
-            serde_json::from_slice::<String>(&text).ok().map(|it| it.into_py_any(py)).transpose()
+            serde_json::from_slice::<String>(text).ok().map(|it| it.into_py_any(py)).transpose()
         }
         [b'0'..=b'9'] | [b'-' | b'0'..=b'9', .., b'0'..=b'9'] if kind.is(PyInt::type_object(py)) => {
-            serde_json::from_slice::<i64>(&text).ok().map(|it| it.into_py_any(py)).transpose()
+            serde_json::from_slice::<i64>(text).ok().map(|it| it.into_py_any(py)).transpose()
         }
         _ => Ok(None),
     }

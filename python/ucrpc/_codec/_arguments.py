@@ -393,7 +393,7 @@ class _Slot:
         if type(item) is self._arrow:
             return b"", _arrow.write(item)
         message, arrays = self.encode(item, packs, True)
-        return _json.to_item(message, arrays) if arrays else message
+        return _native.pack_item(message, arrays) or _json.to_item(message, arrays) if arrays else message
 
     def decode_item(self, item: _native.Unread, max_repeated: float, check: Callable[[bytes], object] = len) -> Any:
         if not item and item.has_attachment:

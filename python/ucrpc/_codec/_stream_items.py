@@ -13,7 +13,8 @@ from .._core._file import File
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-Encoded: TypeAlias = bytes | list[Any] | tuple[bytes | list[Any], object] | _native.OpenFile
+_Message: TypeAlias = bytes | _native.Buffer | list[Any]
+Encoded: TypeAlias = _Message | tuple[_Message, object] | _native.OpenFile
 """What `Sender.send` takes: a message, the buffers of one, either of these with an attachment, or a file."""
 
 Decoder: TypeAlias = Callable[[_native.Unread], T]
@@ -44,7 +45,7 @@ def encode_item(encode: Callable[[Any], Encoded], item: Any) -> Encoded:
         return item._for_reading()
 
     message = encode(item.message)
-    if not isinstance(message, bytes | list):
+    if not isinstance(message, bytes | _native.Buffer | list):
         raise TypeError("Arrow's data travels as the attachment of its message, which cannot have a second one")
     return message, _to_attachment(item.data)
 
