@@ -71,7 +71,7 @@ impl Programs {
                     let ours = self.plain(&format!("ucrpc,multi-thread,{shape},{word}"), load);
                     Row::new(format!("defaults: {program}, {name}, {transport}"), figure, ours)
                 });
-                for library in ["tarpc", "volo", "tonic"] {
+                for library in ["tarpc", "ruapc", "volo", "tonic"] {
                     for runtime in ["multi-thread", "current-thread"] {
                         let has_goal = (shape, library, runtime) == ("usual", "tarpc", "multi-thread");
                         let run = self.plain(&format!("{library},{runtime},{shape}"), load);
@@ -227,6 +227,7 @@ impl Programs {
             row = row.with("volo", (size > 64).then_some(1.0), peer("volo"));
             if size == 64 {
                 row = row.with("tarpc", (load == WIDE).then_some(2.0), peer("tarpc"));
+                row = row.with("ruapc", None, peer("ruapc"));
                 row = row.with("capnp", None, peer("capnp")).with("tonic", None, peer("tonic"));
             }
             rows.push(row);
