@@ -265,7 +265,7 @@ impl Placement {
 pub(crate) struct SleepState {
     pub(crate) at: Instant,
     pub(crate) stage: AtomicU8,
-    /// The timer's number, or 0 if there is none. Only the dispatcher's thread uses it.
+    /// The timer's number, or 0 if there is none. Only the thread that has the loop uses it.
     pub(crate) number: AtomicU64,
     pub(crate) waker: AtomicWaker,
 }
