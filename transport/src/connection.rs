@@ -8,13 +8,15 @@ pub(crate) mod connecting;
 mod observer;
 pub(crate) mod peer;
 mod portable;
+mod protocol_waker;
 mod receiver;
 pub(crate) mod write_batch;
 
 pub use connecting::Connecting;
 pub use observer::{HeldBytes, Observer};
 pub use portable::Portable;
-pub use receiver::{Frames, Receiver, Recv};
+pub use protocol_waker::ProtocolWaker;
+pub use receiver::{Frames, Receiver, Recv, Serving};
 
 use std::{
     fmt,

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod builder;
+mod driver;
 mod exchange;
 mod link;
 mod liveness;
@@ -116,7 +117,7 @@ impl GrpcChannel {
                 passed?;
                 Exchange::open(&channel, call, requests, stats).await?.only(stats).await
             };
-            let result = channel.within(deadline, work).await;
+            let result = channel.within(deadline, channel.0.link.wait(pin!(work))).await;
             (watch.respond(result), watch)
         }))
     }
@@ -153,7 +154,8 @@ impl GrpcChannel {
                 let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
                 Ok(opened.insert(exchange).response())
             };
-            let result = channel.unless_idle(&mut idle, channel.within(deadline, work)).await;
+            let result =
+                channel.unless_idle(&mut idle, channel.within(deadline, channel.0.link.wait(pin!(work)))).await;
             let result = watch.respond(result);
             let response = result.inspect_err(|status| watch.end.report(Err(status)))?;
 
@@ -186,7 +188,9 @@ impl<T> Replies<T> {
         let message = match &mut self.exchange {
             Some(exchange) => {
                 let channel = &self.watch.channel;
-                channel.unless_idle(&mut self.idle, channel.within(self.deadline, exchange.next())).await.transpose()
+                let next = pin!(exchange.next());
+                let next = channel.within(self.deadline, channel.0.link.wait(next));
+                channel.unless_idle(&mut self.idle, next).await.transpose()
             }
             None => None,
         };

@@ -1,11 +1,13 @@
 //! h2's input and output on a connection, for servers and clients.
 
 use std::{
-    cell::Cell,
     future::poll_fn,
     io::{self, IoSlice},
     pin::Pin,
-    rc::Rc,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
 };
 
@@ -13,11 +15,12 @@ use bytes::Bytes;
 use h2::{Reason, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::{Connection, Error, ErrorKind, Receiver, SendError, Sender, Sent};
+use ucrpc_transport::{Error, ErrorKind, Receiver, SendError, Sender, Sent};
 
 use super::{
+    Arrivals,
     framer::HEADER,
-    limits::{FRAME, RATION},
+    limits::{FRAME, RATION, cost},
     rewrite::{self, Continuations},
 };
 use crate::buffer::Buffer;
@@ -26,38 +29,37 @@ use crate::buffer::Buffer;
 /// than twice that.
 const BATCH: usize = 256 << 10;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Which side of the connection this is, and where its frames come from.
 pub(crate) enum Side {
-    Client,
-    Server,
+    Client(Arc<Arrivals>),
+    Server(Receiver),
 }
 
-/// Lets the task that polls h2 control what it reads. Left alone, h2 would read until the socket is empty.
+/// Lets whoever polls h2 control what it reads. Left alone, h2 would read until the socket is empty.
 #[derive(Default)]
 pub(crate) struct Intake {
     /// How much of its [`RATION`] h2 has read.
-    read: Cell<usize>,
-    failure: Cell<Option<&'static str>>,
+    read: AtomicUsize,
+    failure: OnceLock<&'static str>,
 }
 
 impl Intake {
     /// Lets h2 read another ration, and returns how much of the last one it has read.
     pub(crate) fn renew(&self) -> usize {
-        self.read.take()
+        self.read.swap(0, Relaxed)
     }
 
     /// Makes the next read fail, and with it all calls.
     pub(crate) fn fail(&self, why: &'static str) {
-        self.failure.set(Some(why));
+        let _ = self.failure.set(why);
     }
 }
 
 /// A connection, as h2 reads and writes it.
 pub(crate) struct Io {
     sender: Sender,
-    receiver: Receiver,
     side: Side,
-    intake: Rc<Intake>,
+    intake: Arc<Intake>,
     continuations: Continuations,
     /// Frames, as far as they were not read.
     unread: [Bytes; 3],
@@ -71,12 +73,11 @@ pub(crate) struct Io {
 }
 
 impl Io {
-    pub(crate) fn new(connection: Connection, side: Side) -> (Self, Rc<Intake>) {
-        let ((sender, receiver), intake) = (connection.split(), Rc::<Intake>::default());
+    pub(crate) fn new(sender: Sender, side: Side) -> (Self, Arc<Intake>) {
+        let intake = Arc::<Intake>::default();
         let io = Self {
             most: sender.info().map_or(BATCH, |info| info.max_message.min(info.max_head.into()) as usize),
             sender,
-            receiver,
             side,
             intake: intake.clone(),
             continuations: Continuations::default(),
@@ -93,18 +94,21 @@ impl Io {
         self.most.saturating_sub(HEADER).clamp(16 << 10, FRAME as usize) as u32
     }
 
+    fn is_server(&self) -> bool {
+        matches!(self.side, Side::Server(_))
+    }
+
     /// A client that does not read could make h2 queue resets without end, so the server stops reading, too. A client never
     /// does, or both sides might wait for each other.
     fn waits_for_client(&self) -> bool {
-        self.side == Side::Server && self.read_while_blocked.is_some_and(|read| read >= RATION)
+        self.is_server() && self.read_while_blocked.is_some_and(|read| read >= RATION)
     }
 
     fn take(&mut self, head: Bytes, body: Bytes) {
-        let is_data = head.get(3) == Some(&0);
-        let cost = head.len() + if is_data { body.len() / 16 } else { body.len() };
-        self.intake.read.set(self.intake.read.get() + cost);
+        let cost = cost(&head, body.len());
+        self.intake.read.fetch_add(cost, Relaxed);
         self.read_while_blocked.iter_mut().for_each(|read| *read += cost);
-        let (head, body) = if self.side == Side::Server { rewrite::from_client(head, body) } else { (head, body) };
+        let (head, body) = if self.is_server() { rewrite::from_client(head, body) } else { (head, body) };
         let max_frame = self.max_frame() as usize;
         self.unread = self.continuations.join(head, body, max_frame);
     }
@@ -139,18 +143,22 @@ impl Io {
 impl AsyncRead for Io {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while self.unread.iter().all(Bytes::is_empty) {
-            if let Some(why) = self.intake.failure.get() {
+            if let Some(&why) = self.intake.failure.get() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
             }
             if self.waits_for_client() {
                 // The next write wakes the task.
                 return Poll::Pending;
             }
-            if self.intake.read.get() >= RATION {
+            if self.intake.read.load(Relaxed) >= RATION {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let frame = match ready!(self.receiver.poll_recv(cx)) {
+            let next = match &mut self.side {
+                Side::Client(arrivals) => arrivals.poll_next(),
+                Side::Server(receiver) => receiver.poll_recv(cx),
+            };
+            let frame = match ready!(next) {
                 Err(error) if error.kind() == ErrorKind::PeerClosed => return Poll::Ready(Ok(())),
                 frame => frame?,
             };

@@ -44,3 +44,9 @@ impl Limits {
         (stream, connection.clamp(WINDOWS.0, WINDOWS.1))
     }
 }
+
+/// How much of a [`RATION`] a frame takes.
+pub(super) fn cost(head: &[u8], body_len: usize) -> usize {
+    let is_data = head.get(3) == Some(&0);
+    head.len() + if is_data { body_len / 16 } else { body_len }
+}

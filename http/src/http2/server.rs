@@ -69,7 +69,7 @@ fn report(error: &h2::Error, connection: &Sender) {
 
 pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Limits) {
     let (sender, dispatcher) = (connection.sender(), connection.dispatcher());
-    let (io, intake) = Io::new(connection, Side::Server);
+    let (io, intake) = Io::new(sender.clone(), Side::Server(connection.split().1));
     // This does not wait for the client: the framer has seen its preface.
     let Ok(mut http2) = builder(&limits, &visit, &io).handshake(io).await else { return };
     let mut end = End::new(dispatcher.clone(), &visit.server);

@@ -229,7 +229,7 @@ impl Frames {
     }
 }
 
-/// Future of [`Receiver::serve`].
+/// Future of [`Receiver::serve_portable`].
 #[expect(missing_debug_implementations, reason = "only for ucrpc's own crates")]
 pub struct Serving(Rc<Inbox>);
 

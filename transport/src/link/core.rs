@@ -351,11 +351,14 @@ impl ConnCore {
         Some(inbox)
     }
 
-    /// Notices a reader that is gone, or has moved to another thread. It announces the connection then.
+    /// Notices a reader that is gone, has moved to another thread, or wants to read again. It announces the connection then.
     pub(crate) fn follow_reader(&mut self) {
         let is_here = self.shared.reads_here.load(Relaxed) && self.shared.consumed_frames.load(Acquire) != NO_RECEIVER;
         if !is_here && self.leave_inbox().is_some() {
             self.shared.reader.wake();
+        }
+        if self.shared.wants_read.load(Relaxed) && self.shared.wants_read.swap(false, Relaxed) {
+            self.wake_reader();
         }
     }
 

@@ -78,14 +78,14 @@ impl Call {
         let Self { channel, method, options } = self;
         loop {
             let open = channel.within(channel.or_timeout(options.deadline), channel.0.link.open()).await?;
-            let Open { mut requests, backlog, inflows, traffic, exposure } = open;
+            let Open { mut requests, backlog, inflows, traffic, exposure, protocol } = open;
             (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
             let mut head = request::head(&channel.0, method, options, exposure)?;
             let deadline = options.deadline;
             let on_stream = on_stream.clone();
             let submission = backlog.submit(move |permit| {
                 request::set_timeout(&mut head, deadline);
-                let (response, stream) = Outflow::open(&mut requests, head, permit)?;
+                let (response, stream) = Outflow::open(&mut requests, protocol, head, permit)?;
                 Ok((response, on_stream(stream)))
             });
             match submission {

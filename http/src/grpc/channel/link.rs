@@ -1,11 +1,8 @@
-//! The connection of a channel. A task of the dispatcher opens and runs it, so no single caller's patience matters.
+//! The connection of a channel. A task of the dispatcher opens and owns it, so no single caller's patience matters.
 
 use std::{
-    future::poll_fn,
     pin::{Pin, pin},
-    rc::Rc,
     sync::{Arc, Weak},
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -14,22 +11,23 @@ use futures_util::{
     FutureExt,
     future::{Either, Shared, select},
 };
-use h2::client::{Connection, SendRequest};
+use h2::client::SendRequest;
 use hyper::http::uri::{Authority, Scheme};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
 use ucrpc_transport::{
-    __private::{Mutex, check_secrecy},
+    __private::{Mutex, ProtocolWaker, Serving, check_secrecy},
     Address, ConnectionConfig, Dispatcher, log,
 };
 
 use super::{
     backlog::Backlog,
+    driver::Driver,
     liveness::{Keepalive, Liveness, Traffic},
     target::Target,
 };
 use crate::http2::{
-    Http2, Inflows, Intake, Io, Side, broken,
+    Arrivals, Http2, Inflows, Intake, Io, Side, broken,
     limits::{DECODED_HEADERS, RESETS, STREAM_WINDOW},
 };
 
@@ -46,6 +44,7 @@ pub(super) struct Open {
     pub(super) backlog: Arc<Backlog>,
     pub(super) inflows: Arc<Inflows>,
     pub(super) traffic: Arc<Traffic>,
+    pub(super) protocol: Arc<ProtocolWaker>,
     /// Why strangers could read credentials on it.
     pub(super) exposure: Option<Status>,
 }
@@ -91,6 +90,18 @@ impl Link {
         opened.map_err(|(status, _)| status)
     }
 
+    /// Awaits a step of a call. If a connection is open, the caller borrows the dispatcher's loop meanwhile.
+    pub(super) async fn wait<F: Future>(&self, step: Pin<&mut F>) -> F::Output {
+        let protocol = match self.latest.lock().as_ref().and_then(Shared::peek) {
+            Some(Ok(Ok(open))) => Some(open.protocol.clone()),
+            _ => None,
+        };
+        match protocol {
+            Some(protocol) => protocol.wait(step).await,
+            None => step.await,
+        }
+    }
+
     fn attempt(self: &Arc<Self>) -> Attempt {
         let mut latest = self.latest.lock();
         latest.take_if(|attempt| match attempt.clone().now_or_never() {
@@ -107,12 +118,13 @@ impl Link {
         let ((give, take), link, keepalive) = (oneshot::channel(), Arc::downgrade(self), self.keepalive);
         let (dispatcher, address, config) = (self.dispatcher.clone(), self.address.clone(), self.config.clone());
         self.dispatcher.spawn_task(move || async move {
-            let (open, mut driver, mut liveness) = match connect(&dispatcher, &address, config).await {
-                Ok(connected) => connected,
-                Err(status) => return drop(give.send(Err((status, Instant::now())))),
-            };
+            let Connected { open, mut serving, intake, mut liveness } =
+                match connect(&dispatcher, &address, config).await {
+                    Ok(connected) => connected,
+                    Err(status) => return drop(give.send(Err((status, Instant::now())))),
+                };
+            let backlog = open.backlog.clone();
             drop(give.send(Ok(open)));
-            let (intake, backlog) = (driver.intake.clone(), driver.backlog.clone());
             let watching = async {
                 let Some(keepalive) = keepalive else {
                     return replace_when_silent(&link, &mut liveness, &backlog).await;
@@ -121,8 +133,8 @@ impl Link {
                 intake.fail("the server did not answer a ping within the timeout of `keepalive`");
                 liveness.connection.abort();
             };
-            if let Either::Right(_) = select(poll_fn(|cx| driver.poll(cx)), pin!(watching)).await {
-                poll_fn(|cx| driver.poll(cx)).await;
+            if let Either::Right(_) = select(&mut serving, pin!(watching)).await {
+                serving.await;
             }
         });
         take.shared()
@@ -144,31 +156,13 @@ async fn replace_when_silent(link: &Weak<Link>, liveness: &mut Liveness, backlog
     }
 }
 
-/// Reads and writes a connection.
-struct Driver {
-    http2: Connection<Io>,
-    intake: Rc<Intake>,
-    backlog: Arc<Backlog>,
-    inflows: Arc<Inflows>,
+struct Connected {
+    open: Open,
+    /// Owns the connection's [`Driver`].
+    serving: Serving,
+    intake: Arc<Intake>,
+    liveness: Liveness,
 }
-
-impl Driver {
-    /// Ready when the connection has ended. Its calls get the error.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let polled = Pin::new(&mut self.http2).poll(cx).map(drop);
-        self.inflows.sweep(self.intake.renew());
-        self.backlog.advance();
-        polled
-    }
-}
-
-impl Drop for Driver {
-    fn drop(&mut self) {
-        self.backlog.close();
-    }
-}
-
-type Connected = (Open, Driver, Liveness);
 
 enum Handshake {
     Done(Box<Connected>),
@@ -190,8 +184,9 @@ async fn connect(dispatcher: &Dispatcher, address: &Address, config: ConnectionC
 
 async fn handshake(dispatcher: &Dispatcher, address: &Address, config: ConnectionConfig) -> Result<Handshake, Status> {
     let patience = config.connect_timeout;
-    let connection = dispatcher.connect(address, config).await?;
-    let (connection, (io, intake)) = (connection.sender(), Io::new(connection, Side::Client));
+    let ((connection, receiver), arrivals) =
+        (dispatcher.connect(address, config).await?.split(), Arc::<Arrivals>::default());
+    let (io, intake) = Io::new(connection.clone(), Side::Client(arrivals.clone()));
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_header_list_size(DECODED_HEADERS).max_frame_size(io.max_frame());
     builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
@@ -206,18 +201,29 @@ async fn handshake(dispatcher: &Dispatcher, address: &Address, config: Connectio
         backlog: Arc::default(),
         inflows: Arc::new(Inflows::new(None)),
         traffic: Arc::default(),
+        protocol: ProtocolWaker::new(&connection),
     };
-    let mut driver = Driver { http2, intake, backlog: open.backlog.clone(), inflows: open.inflows.clone() };
+    let mut serving = receiver.serve_portable(Driver {
+        http2,
+        sender: connection.clone(),
+        waker: open.protocol.clone().into(),
+        arrivals,
+        intake: intake.clone(),
+        backlog: open.backlog.clone(),
+        inflows: open.inflows.clone(),
+        traffic: open.traffic.clone(),
+        is_done: false,
+    });
     // The answer to a ping shows that the server speaks HTTP/2, and comes after its limits.
-    let end = select(poll_fn(|cx| driver.poll(cx)), dispatcher.sleep_until(Instant::now() + patience));
+    let end = select(&mut serving, dispatcher.sleep_until(Instant::now() + patience));
     let failure: Option<Status> = match select(pin!(pings.ping(h2::Ping::opaque())), end).await {
         Either::Left((Ok(_), _)) => None,
         Either::Right((Either::Right(_), _)) => Some(Code::ETIMEDOUT.into()),
         _ => Some(connection.error().map_or(Code::EFAILEDSOCKET.into(), Status::from)),
     };
     let Some(status) = failure else {
-        let traffic = open.traffic.clone();
-        return Ok(Handshake::Done(Box::new((open, driver, Liveness { connection, pings, traffic }))));
+        let liveness = Liveness { connection, pings, traffic: open.traffic.clone() };
+        return Ok(Handshake::Done(Box::new(Connected { open, serving, intake, liveness })));
     };
     let text = format!("{address} did not begin http/2: it may be stopping, need TLS, or not serve gRPC ({status})");
     let status = Status::new(status.code(), text).with_origin(Origin::Connection);

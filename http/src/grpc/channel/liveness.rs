@@ -36,6 +36,7 @@ pub(super) struct Traffic {
     has_asked: AtomicBool,
     /// True if the server has sent no response since the last ping.
     has_pinged: AtomicBool,
+    has_response: AtomicBool,
 }
 
 /// Counts a call as open until it is dropped.
@@ -51,6 +52,12 @@ impl Traffic {
 
     pub(super) fn note_response(&self) {
         self.has_pinged.store(false, Relaxed);
+        self.has_response.store(true, Relaxed);
+    }
+
+    /// Returns true if any call has got the server's headers.
+    pub(super) fn has_response(&self) -> bool {
+        self.has_response.load(Relaxed)
     }
 }
 

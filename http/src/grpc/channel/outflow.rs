@@ -13,7 +13,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::{
+    FutureExt,
+    future::{Either, select},
+};
 use h2::{
     Reason, SendStream,
     client::{ResponseFuture, SendRequest},
@@ -24,7 +27,7 @@ use hyper::{
 };
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Status};
-use ucrpc_transport::Dispatcher;
+use ucrpc_transport::{__private::ProtocolWaker, Dispatcher};
 
 use super::backlog::Permit;
 use crate::{
@@ -37,6 +40,7 @@ const EAGER: usize = 64 << 10;
 
 pub(super) struct Outflow {
     stream: SendStream<Bytes>,
+    protocol: Arc<ProtocolWaker>,
     /// Alive while h2 has the stream's headers. HPACK's table keeps those of one stream for longer, so only its end proves something.
     headers: Weak<Permit>,
     /// Flow control has given the stream room, so it is open.
@@ -76,6 +80,7 @@ impl Outflow {
     /// Gives h2 the headers of a new stream. They hold `permit` until they have been written.
     pub(super) fn open(
         requests: &mut SendRequest<Bytes>,
+        protocol: Arc<ProtocolWaker>,
         mut head: Request<()>,
         permit: Permit,
     ) -> Result<(ResponseFuture, Self), Status> {
@@ -89,7 +94,7 @@ impl Outflow {
         let (response, stream) = requests.send_request(head, false).map_err(broken)?;
         let unsent = Arc::default();
         let reset = Reason::CANCEL;
-        Ok((response, Self { stream, headers, has_had_room: false, unsent, is_finished: false, reset }))
+        Ok((response, Self { stream, protocol, headers, has_had_room: false, unsent, is_finished: false, reset }))
     }
 
     /// Prepares for a stream of requests. tonic's handlers take `CANCEL` for the regular end of such a stream, and would accept half
@@ -117,7 +122,10 @@ impl Outflow {
 
     /// Waits until the server has room for more, and then gives h2 the pieces.
     pub(super) async fn send(&mut self, pieces: Vec<Bytes>, is_end: bool) -> Result<(), Status> {
-        room(&mut self.stream).await?;
+        // There mostly is room, and a wait would cost more than the message.
+        if room(&mut self.stream).now_or_never().transpose()?.is_none() {
+            self.protocol.wait(pin!(room(&mut self.stream))).await?;
+        }
         self.has_had_room = true;
         self.queue(pieces, is_end)
     }

@@ -1,5 +1,6 @@
 //! gRPC and JSON with tonic, grpcio, nginx and curl. `cargo xtask test grpc` runs the tests that need the last three.
 
+mod borrowing;
 mod channel;
 mod decoded;
 mod demanding;
