@@ -509,6 +509,37 @@ def test_the_own_calls_of_a_load_run_while_all_workers_wait_for_it() -> None:
         assert (loading.result(), [it.result() for it in reading]) == ({1, 7}, [{7}] * 10)
 
 
+def test_an_own_call_that_outlives_its_load_holds_up_no_waiting_call() -> None:
+    service, own, proceeds, ends = ucrpc.Service("test.Own"), np.zeros(1), threading.Event(), threading.Event()
+    begun, started = threading.Event(), []
+
+    @service.method
+    def read() -> float:
+        return float(own[0])
+
+    @service.method
+    def upload() -> bool:
+        begun.set()
+        return ends.wait(PATIENCE)
+
+    @service.method(into=lambda: {"page": own})
+    def load(page: Array) -> None:
+        assert proceeds.wait(PATIENCE)
+        started.append(ucrpc.future(channel.bind(upload)))
+        assert begun.wait(PATIENCE)
+
+    with ucrpc.Server(listen_address("tcp"), service, workers=2) as server:
+        channel = ucrpc.Channel(server.address, timeout=2 * PATIENCE)
+        loading = ucrpc.future(channel.bind(load), np.ones(1))
+        until(own.any)
+        reading = ucrpc.future(channel.bind(read))
+        until_waiting(server, 1)
+        proceeds.set()
+        assert (loading.result(), reading.result()) == (None, 1)
+        ends.set()
+        assert started[0].result()
+
+
 def test_the_handler_of_a_load_does_not_go_on_while_its_own_load_runs() -> None:
     with serving("plain") as (_, remote, _), pytest.raises(ucrpc.Unavailable, match="wait for that call inside"):
         remote.load_and_start(model(1))

@@ -242,7 +242,7 @@ class Plan:
         self.upstream = None
 
     def work(self, take: Callable[[], _native.Request | None], runner: OnThread) -> None:
-        """Runs plain handlers on this thread until `take` has no more."""
+        """Runs plain handlers on this thread until their inbox is closed."""
         plain = self._plain
         while (request := take()) is not None:
             # With this runner, the first step of the coroutine is the whole call.
@@ -252,14 +252,30 @@ class Plan:
             del request
 
     def start_workers(self, inbox: _native.Inbox, count: int) -> None:
-        def take_own_call() -> _native.Request | None:
-            load = None if self._gate is None else self._gate.running_load()
-            return None if load is None else inbox.take_caused_by(load)
+        spares = threading.BoundedSemaphore(count)
 
-        # All workers may be waiting for a load whose handler waits for a call of its own, so those run such calls.
-        runner: OnThread = OnThread(
-            self.loop, None, lambda: contextvars.Context().run(self.work, take_own_call, runner)
-        )
+        def run_spare(request: _native.Request) -> None:
+            try:
+                next(self._plain[request.method](request, runner).__await__(), None)
+            finally:
+                spares.release()
+
+        def start_own_calls() -> None:
+            """All workers may be waiting for a load whose handler waits for a call of its own.
+
+            That call gets a new thread, because it must neither see a waiting handler's thread state nor hold it up.
+            """
+            while self._gate is not None and (load := self._gate.running_load()) and spares.acquire(blocking=False):
+                if (request := inbox.take_caused_by(load)) is None:
+                    return spares.release()
+                try:
+                    self.spawn("ucrpc-handler", functools.partial(run_spare, request))
+                except RuntimeError:
+                    spares.release()
+                    error = ResourceExhausted("the server has no thread for the call of a load")
+                    request.fail((error.code, error.message, []))
+
+        runner = OnThread(self.loop, None, start_own_calls)
         for _ in range(count):
             self.spawn("ucrpc-handler", lambda: self.work(inbox.take, runner))
 

@@ -216,8 +216,9 @@ class Service(Servable):
         - The call is a *load*: from then on until its function has returned, no other handler or interceptor of the
           server runs, except for the calls that this function makes. It first waits for the running handlers, and new
           calls wait for it. After 1 s, and then at intervals that double, it logs that and lets the waiting calls pass.
-          A plain call keeps its worker while it waits, and that runs the load's own calls if no other is free. Hooks,
-          validators and cached properties see an argument after its arrays are written, so their refusal breaks a load.
+          A plain call keeps its worker while it waits. If none is free, the load's own calls get up to as many threads
+          again. Hooks, validators and cached properties see an argument after its arrays are written, so their refusal
+          breaks a load.
         - Loads run while a stream is at a `yield`, while a handler waits for its client's next request, and inside
           `Context.allow_loads`. They wait for all else. A call fails with `Unavailable` if a load comes between two
           requests that it reads without a `yield` between them, unless it reads them inside `allow_loads`.
