@@ -350,7 +350,12 @@ def test_a_categorical_of_pandas_keeps_its_codes_or_is_refused() -> None:
         assert mails_in(stream) == {0, 1, 2}
         assert _arrow.read(pa.Table, stream)["label"].combine_chunks().equals(labels[:3])
 
-    for sent in (whole.slice(2), pa.Table.from_batches([whole, whole]).slice(2, 3)):
+    empty = whole.slice(0, 0).set_column(0, "label", pa.DictionaryArray.from_arrays(labels.indices[:0], ["ant"]))
+    for sent in (
+        whole.slice(2),
+        pa.Table.from_batches([whole, whole]).slice(2, 3),
+        pa.Table.from_batches([empty, whole]),
+    ):
         with pytest.raises(ValueError, match=r"'label' would lose its unused categories.*as_ordered"):
             _arrow.write(sent)
 

@@ -169,6 +169,22 @@ def test_a_class_that_would_arrive_without_its_cached_hash_is_no_annotation(slot
         signature_for(set[kind])  # type: ignore[valid-type]
 
 
+@dataclasses.dataclass
+class Recasting:
+    sizes: list[int]
+    labels: dict[str, str]
+
+    def __post_init__(self) -> None:
+        vars(self).update(sizes=tuple(self.sizes), labels={int(key): it for key, it in self.labels.items()})
+
+
+def test_a_field_that_a_hook_recasts_gets_the_value_that_was_sent() -> None:
+    sent = Recasting([], {})
+    sent.sizes, sent.labels = [1, 2], {"0": "cat"}
+    with Remote(Recasting) as remote:
+        assert remote.echo(sent) == sent
+
+
 class Cached:
     __slots__ = ()
     n: int

@@ -3,6 +3,7 @@
 pyarrow is never imported here. A program that has one of its values or annotations has done that.
 """
 
+import contextlib
 import functools
 import sys
 from collections.abc import Callable, Iterator
@@ -67,7 +68,9 @@ def write(value: Any) -> Any:
         # Each chunk from Parquet has its own dictionary, and another chunk may use what it does not.
         for at, field in enumerate(value.schema):
             if field.name in names:
-                value = value.set_column(at, field, value.column(at).unify_dictionaries())
+                # Together, the categories may be too many for the type of the indices.
+                with contextlib.suppress(sys.modules["pyarrow"].ArrowInvalid):
+                    value = value.set_column(at, field, value.column(at).unify_dictionaries())
         names = _lost_categories(value, stream := _write(value, message))
     if names:
         raise Malformed(
@@ -109,9 +112,17 @@ def _lost_categories(value: Any, stream: Any) -> list[str]:
     written = pyarrow.ipc.open_stream(pyarrow.py_buffer(stream)).read_all()
     return [
         field.name
-        for field, ours, theirs in zip(sent.schema, sent.columns, written.columns, strict=True)
-        if field.name in names and not getattr(field.type, "ordered", True) and _categories(theirs) < _categories(ours)
+        for field, given, ours, theirs in zip(sent.schema, value.columns, sent.columns, written.columns, strict=True)
+        if field.name in names and not getattr(field.type, "ordered", True)
+        if _categories(theirs) < _categories(ours) or _has_categories_without_rows(given)
     ]
+
+
+def _has_categories_without_rows(column: Any) -> bool:
+    """Returns true if an empty chunk has a dictionary of its own, from which pandas also takes categories."""
+    chunks = getattr(column, "chunks", ())
+    first = next(filter(len, chunks), None)
+    return first is not None and any(not it.dictionary.equals(first.dictionary) for it in chunks if not len(it))
 
 
 def _categories(column: Any) -> int:

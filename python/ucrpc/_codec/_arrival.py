@@ -218,7 +218,8 @@ class _Arrival:
                 is_kept = type(form) in NATIVE and member is form
                 if name is not None and (at in note.members or not (is_kept or are_equal_scalars(member, form))):
                     inner, field = note.members.get(at, _NO_NOTE), _place_of(got, name, place)
-                    if member is ABSENT or self._difference(member, form, inner, field):
+                    is_recast = inner is _NO_NOTE and _is_recast(member, form)
+                    if member is ABSENT or is_recast or self._difference(member, form, inner, field):
                         _assign(got, name, self._restored(form, inner, field.hint, field))
         elif sort == "set":
             return self._settle_set(got, sent, note, place)
@@ -311,6 +312,11 @@ class _Arrival:
         # A set may arrive as the list that is annotated, and a model under `Any` as what its serializer has made.
         is_converted = note.sort in ("set", "model") and sort != note.sort
         return _changed(place) if note.digest and not is_converted and digest_of(got) != note.digest else None
+
+
+def _is_recast(got: Any, sent: Any) -> bool:
+    """Returns true if a list or a dictionary has another class or other keys now. Only its annotation may do that."""
+    return type(sent) in (list, dict) and (type(got) is not type(sent) or (type(got) is dict and [*got] != [*sent]))
 
 
 def _with_versions(state: dict[Any, Any], note: Note) -> Any:
