@@ -8,6 +8,7 @@ pub(crate) mod device;
 pub(crate) mod dlpack;
 pub(crate) mod export;
 pub(crate) mod footprint;
+pub(crate) mod ndarray;
 pub(crate) mod release;
 pub(crate) mod runs;
 pub(crate) mod slots;

@@ -10,7 +10,6 @@ use std::{
 
 use pyo3::{
     prelude::*,
-    sync::PyOnceLock,
     types::{
         PyByteArray, PyBytes, PyDict, PyInt, PyList, PySet, PyString, PyTuple, PyType,
         iter::{BoundListIterator, BoundTupleIterator},
@@ -28,7 +27,10 @@ use super::{
 use crate::{
     callback,
     errors::invalid,
-    memory::{device::DeviceArray, spans::is_foreign},
+    memory::{
+        device::DeviceArray,
+        ndarray::{NDARRAY, is_foreign, to_array},
+    },
 };
 
 /// This white space begins a request without packed values whose caller reads them in the result.
@@ -39,13 +41,6 @@ const FIRST_CHECK: usize = 64;
 
 /// How often one value may be replaced by a simpler one.
 const MAX_REPLACEMENTS: usize = 8;
-
-pub(crate) static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-pub(crate) static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-
-fn to_array<'py>(value: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-    callback::call(TO_ARRAY.import(value.py(), "ucrpc._arrays._ndarrays", "to_array")?, (value,))
-}
 
 /// The exception for a value that would arrive as another.
 fn refusal(py: Python<'_>, reason: &str) -> PyResult<PyErr> {
@@ -142,12 +137,12 @@ impl<'py> Encoder<'py> {
             self.enter(Rest::Tuple(tuple.iter()), origin)
         } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
             // An array that has replaced another value comes from `to_array`.
-            let array = if replaced == 0 && is_foreign(value)? { &to_array(value)? } else { value };
+            let array = if replaced == 0 && is_foreign(value)? { &to_array(value, false)? } else { value };
             self.refer(ARRAY, array, origin)
         } else if value.is_instance_of::<DeviceArray>() {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
-            self.refer(BYTES, &to_array(value)?, origin)
+            self.refer(BYTES, &to_array(value, false)?, origin)
         } else if replaced < MAX_REPLACEMENTS {
             let simpler = self.simplify(value)?;
             self.begin(&simpler, origin, replaced + 1)

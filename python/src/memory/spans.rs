@@ -8,21 +8,17 @@ use pyo3::{
     intern,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyBytes, PyDict, PyString},
+    types::{PyDict, PyString},
 };
 
 use super::{
-    buffer::Buffer,
     device::{self, DeviceArray},
     export::View,
     footprint::{self, Block},
+    ndarray::{NDARRAY, is_foreign, to_array},
     release::allow_forks,
 };
-use crate::{
-    callback,
-    errors::invalid,
-    json::encode::{NDARRAY, TO_ARRAY},
-};
+use crate::{callback, errors::invalid};
 
 static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static HAS_PINNED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -30,16 +26,6 @@ static HAS_PINNED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 /// The name of a dtype on the wire. Raises `TypeError` if it cannot travel.
 pub(crate) fn wire_name<'py>(dtype: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     callback::call(NAME_OF.import(dtype.py(), "ucrpc._arrays._dtypes", "name_of")?, (dtype,))
-}
-
-/// Returns true if an array of NumPy shows the memory of another library, which may have pinned it for a device's copies.
-pub(crate) fn is_foreign(array: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let py = array.py();
-    let (ndarray, mut owner) = (NDARRAY.import(py, "numpy", "ndarray")?, array.clone());
-    while owner.get_type().is_subclass(ndarray.cast()?)? {
-        owner = owner.getattr(intern!(py, "base"))?;
-    }
-    Ok(!(owner.is_none() || owner.is_exact_instance_of::<Buffer>() || owner.is_exact_instance_of::<PyBytes>()))
 }
 
 /// Where the bytes of an array are.
@@ -139,8 +125,7 @@ impl<'py> Builder<'py> {
         let py = arrays.py();
         let is_array = value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?);
         if !is_array || (self.are_new && is_foreign(&value)?) {
-            let to_array = TO_ARRAY.import(py, "ucrpc._arrays._ndarrays", "to_array")?;
-            value = callback::call(to_array, (value, self.are_targets))?;
+            value = to_array(&value, self.are_targets)?;
             arrays.set_item(name, &value)?;
         }
         self.add(name.clone(), value)
