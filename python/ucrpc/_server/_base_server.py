@@ -48,6 +48,9 @@ class Fallback(Protocol):
     def _ucrpc_upstream(self, has_keys: bool) -> Upstream: ...
 
 
+_Serve: TypeAlias = Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]
+
+
 class ServerOptions(TypedDict, total=False):
     """The keyword arguments of servers.
 
@@ -209,7 +212,7 @@ class Plan:
         self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
         self._spawning = new_lock()
         self._threads: list[Thread] = []
-        self._plain: list[Callable[[_native.Request, OnThread], Coroutine[Any, Any, None]]] = [
+        self._plain: list[_Serve] = [
             functools.partial(self._start_thread, it) if it.has_stream else it.serve for it in self.handlers
         ]
         self._device_index = _device.current_index()
@@ -254,12 +257,6 @@ class Plan:
     def start_workers(self, inbox: _native.Inbox, count: int) -> None:
         spares = threading.BoundedSemaphore(count)
 
-        def run_spare(request: _native.Request) -> None:
-            try:
-                next(self._plain[request.method](request, runner).__await__(), None)
-            finally:
-                spares.release()
-
         def start_own_calls() -> None:
             """All workers may be waiting for a load whose handler waits for a call of its own.
 
@@ -268,12 +265,8 @@ class Plan:
             while self._gate is not None and (load := self._gate.running_load()) and spares.acquire(blocking=False):
                 if (request := inbox.take_caused_by(load)) is None:
                     return spares.release()
-                try:
-                    self.spawn("ucrpc-handler", functools.partial(run_spare, request))
-                except RuntimeError:
-                    spares.release()
-                    error = ResourceExhausted("the server has no thread for the call of a load")
-                    request.fail((error.code, error.message, []))
+                if not self._serve_apart("ucrpc-handler", self._plain[request.method], request, runner, spares):
+                    _refuse(request, "the system gives no thread for a load's own call: make its handler async")
 
         runner = OnThread(self.loop, None, start_own_calls)
         for _ in range(count):
@@ -303,22 +296,33 @@ class Plan:
             return next((it for it in self._threads if it.is_alive()), None)
 
     async def _start_thread(self, handler: Handler, request: _native.Request, _: OnThread) -> None:
+        limit = self._stream_threads
+        has_room = limit.acquire(blocking=False)
+        if not (has_room and self._serve_apart("ucrpc-stream", handler.serve, request, OnThread(self.loop), limit)):
+            _refuse(request, "the server has no thread for another stream: use an async handler, or watch cx.cancelled")
+
+    def _serve_apart(
+        self, name: str, serve: _Serve, request: _native.Request, runner: OnThread, limit: threading.Semaphore
+    ) -> bool:
+        """Runs a call on a new thread, and then releases `limit`. Returns false if the system gives no thread."""
+
         def run() -> None:
             try:
-                next(handler.serve(request, OnThread(self.loop)).__await__(), None)
+                next(serve(request, runner).__await__(), None)
             finally:
-                self._stream_threads.release()
+                limit.release()
 
-        if self._stream_threads.acquire(blocking=False):
-            try:
-                self.spawn("ucrpc-stream", run)
-                return
-            except RuntimeError:
-                self._stream_threads.release()
-        error = ResourceExhausted(
-            "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
-        )
-        request.fail((error.code, error.message, []))
+        try:
+            self.spawn(name, run)
+        except RuntimeError:
+            limit.release()
+            return False
+        return True
+
+
+def _refuse(request: _native.Request, reason: str) -> None:
+    error = ResourceExhausted(reason)
+    request.fail((error.code, error.message, []))
 
 
 def check_grace(grace: float | None) -> None:
