@@ -408,6 +408,20 @@ def test_the_items_of_an_upload_follow_the_callers_stream(make):
                 assert upload(devices()) == [LAST.index]
 
 
+@pytest.mark.parametrize("make", [lambda it: fill_late(full(1), it), on_its_way_to_the_host], ids=["device", "pinned"])
+def test_an_item_with_an_attachment_may_have_tensors(make):
+    service = ucrpc.Service("test.Attached")
+
+    @service.method
+    def echo(items: ucrpc.Requests[torch.Tensor]) -> Iterator[torch.Tensor]:
+        for tensor, data in items.with_attachments():
+            yield ucrpc.Attached(make(tensor.unique().item() + 0.5), bytes(data))
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        [(tensor, data)] = channel.bind(echo)([ucrpc.Attached(make(value := next(fresh)), b"data")]).with_attachments()
+        assert holds(tensor, value + 0.5) and data == b"data"
+
+
 def test_a_column_of_arrow_in_pinned_memory_leaves_when_it_is_filled():
     stream = _arrow.write(pa.record_batch({"x": on_its_way_to_the_host(value := next(fresh)).numpy()}))
     assert _arrow.read(pa.RecordBatch, stream)["x"].unique().to_pylist() == [value]

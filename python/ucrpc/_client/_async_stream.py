@@ -12,7 +12,7 @@ from .._core import _sans_io
 from .._core._errors import Cancelled, RpcError
 from .._core._file import File, for_writing_on_loop
 from .._core._reactor import call_on, finish, wait_for
-from .._payload._outgoing import item_to_host
+from .._payload._outgoing import item_has_devices, item_to_host
 from .._payload._received import Answered, Contents, Route, unpack_response
 from ._base_channel import Producer
 from ._interceptors import NO_INTERCEPTION
@@ -24,7 +24,7 @@ Start: TypeAlias = Callable[[bytes | _native.Receiver], _native.Op]
 async def send_all(requests: AsyncIterator[Encoded], producer: Producer) -> None:
     try:
         async for request in requests:
-            if _device.in_use and type(request) is list and _device.among(request):
+            if _device.in_use and item_has_devices(request):
                 request = await _sans_io.run_async(item_to_host(request, is_async=True))
             if (sending := producer.sender.send_at_once(request)) is not None and not await finish(sending):
                 return

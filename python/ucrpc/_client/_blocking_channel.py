@@ -20,7 +20,7 @@ from .._core._threads import start_thread
 from .._core._tracebacks import release_arrays, releasing_arrays
 from .._payload._current_call import parent
 from .._payload._options import CALL_OPTIONS, PLAIN_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
-from .._payload._outgoing import item_to_host
+from .._payload._outgoing import item_has_devices, item_to_host
 from .._payload._received import Answered, Contents, Reply, Route, unpack_response
 from ._base_channel import Caller, Producer, claim_for, not_a_message
 from ._binding import Binding, Proxy
@@ -128,7 +128,7 @@ def _produce(requests: Iterator[Encoded], producer: Producer) -> None:
     """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
 
     def send(request: Encoded) -> bool:
-        if _device.in_use and type(request) is list and _device.among(request):
+        if _device.in_use and item_has_devices(request):
             request = _sans_io.run(item_to_host(request, is_async=False))
         return (sending := producer.sender.send_at_once(request)) is None or bool(sending.wait())
 

@@ -7,6 +7,7 @@ from .. import _native
 from .._arrays import _device, _layout, _ndarrays
 from .._arrays._dtypes import Array
 from .._arrays._ndarrays import ArrayLike
+from .._codec._stream_items import Encoded
 from .._core import _metadata
 from .._core._sans_io import Steps
 from .._gpu import _staging
@@ -92,11 +93,18 @@ class Outgoing:
         return entries, [*self.arrays.values(), trailer] if trailer else [*self.arrays.values()]
 
 
-def item_to_host(parts: list[Any], is_async: bool, check: _staging.Check = lambda: None) -> Steps[list[Any]]:
-    """Replaces the tensors on a device among the parts of a stream's message with copies."""
+def item_has_devices(encoded: Encoded) -> bool:
+    message = encoded[0] if type(encoded) is tuple else encoded
+    return type(message) is list and bool(_device.among(message))
+
+
+def item_to_host(encoded: Any, is_async: bool, check: _staging.Check = lambda: None) -> Steps[Encoded]:
+    """Replaces the tensors on a device in an item of a stream with copies. Its attachment has none."""
+    parts = encoded[0] if type(encoded) is tuple else encoded
     item = Outgoing(_native.Spans({str(at): it for at, it in enumerate(parts)}))
     if is_async:
         # Other tasks run meanwhile, and may change the item.
         item.detach()
     yield from item.to_host(check)
-    return list(item.arrays.values())
+    copies = list(item.arrays.values())
+    return (copies, encoded[1]) if type(encoded) is tuple else copies

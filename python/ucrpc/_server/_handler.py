@@ -17,7 +17,7 @@ from .._core._errors import INTERNAL, Cancelled, RpcError, bad_response
 from .._core._file import File, not_found
 from .._core._logging import log
 from .._payload._chunked import SUFFIX
-from .._payload._outgoing import item_to_host
+from .._payload._outgoing import item_has_devices, item_to_host
 from ._call import ServerCall
 from ._chunked_calls import ChunkedTransfers, Offer
 from ._context import Context, enter
@@ -223,7 +223,7 @@ class Handler:
                         message = call.detach(encode_item(lambda it: encode(it, call), item))
                 except Exception as error:
                     raise self._unsendable(error) from None
-                if _device.in_use and type(message) is list and _device.among(message):
+                if _device.in_use and item_has_devices(message):
                     message = await runner.transfer(item_to_host(message, self.is_async, call.check_awaited))
 
                 try:
