@@ -250,6 +250,14 @@ def test_a_cached_property_has_the_senders_value_or_fails_its_call(kind: Any, pl
         assert len(remote.got) == 2
 
 
+def test_a_cache_below_the_items_of_a_set_is_refused_by_name() -> None:
+    sent = frozenset([(record := CachedRecord(2), 1)])
+    with Remote(frozenset[tuple[CachedRecord, int]]) as remote:
+        assert remote.echo(sent) == sent and record.squares
+        with pytest.raises(ucrpc.InvalidArgument, match="a cached property in the set"):
+            remote.echo(sent)
+
+
 def shared_nodes() -> list[Any]:
     node: list[Any] = []
     for _ in range(60):

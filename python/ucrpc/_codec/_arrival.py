@@ -256,9 +256,12 @@ class _Arrival:
         if not has_caches and (not any(it.is_watched for it in inner) or note.digest == digest_of(got)):
             return got
 
-        if len(kinds) == 1 and type(sent) is list and (is_watched(kind := kinds.pop()) or has_caches):
+        kind: Any = kinds.pop() if len(kinds) == 1 else None
+        if type(sent) is list and kind is not None and (is_watched(kind) or caches_of(kind) or table_of(kind)):
             notes = note.members
             return type(got)(self._restored(it, notes.get(at, _NO_NOTE), kind, place) for at, it in enumerate(sent))
+        if has_caches:
+            raise Changed(f"a cached property in the set of {place.name} cannot be compared: send a list")
         _refuse_hook(place)
 
     def _difference(self, got: Any, sent: Any, note: Note, place: _Place) -> str | None:
@@ -300,7 +303,7 @@ class _Arrival:
         if name := _other_cache(got, note):
             return (
                 f"the cached property {name!r} of {type(got).__name__} gets another value at the receiver: "
-                "make it a field, or delete it before the call"
+                "make it a field, or send a new instance"
             )
         if note.state:
             state = fields_of(got) if sort in ("record", "model") else {}

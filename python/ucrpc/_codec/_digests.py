@@ -95,7 +95,7 @@ def digest_of_cache(owner: Any, name: str, value: Any) -> str:
         return _Digests(is_strict=True).of(value).hex()
     except (TypeError, ValueError, RecursionError):
         raise Malformed(
-            f"the cached property {name!r} of {type(owner).__name__} cannot be compared: delete it before the call"
+            f"the cached property {name!r} of {type(owner).__name__} cannot be compared: send a new instance"
         ) from None
 
 
