@@ -259,10 +259,9 @@ async fn many_peers() {
     let server = serve(&on);
     let address = server.address().to_string();
     let lasting = connect(&address, &of_lasting).await;
-    // Each worker is one of its dispatcher's event sources, and so is each connection's socket.
-    let with_one_of_each = on.stats().sources;
+    // The dispatcher's event sources are its listener, the socket of each connection, and each worker.
     let holds_only = async |what, connections: u64, workers: u64| {
-        let wanted = (connections, with_one_of_each - 2 + connections + workers);
+        let wanted = (connections, 1 + connections + workers);
         let check = || {
             let stats = on.stats();
             holds((stats.connections, stats.sources) == wanted, || (stats.connections, stats.sources, wanted))
