@@ -8,7 +8,7 @@ use ucrpc::{
         bytes::{Buf, BufMut},
         encoding::{DecodeContext, WireType},
     },
-    Streaming,
+    SendLoan, Streaming,
     raw::{__private::Extra, streaming::StreamSender, wire::Segments},
 };
 
@@ -19,6 +19,8 @@ use crate::file::OpenFile;
 pub(crate) struct Item {
     pub(crate) pieces: Segments,
     pub(crate) attachment: Segments,
+    /// `pieces` is a loan, which only the transport should read.
+    is_lent: bool,
     /// If this is set, the item stands for all blocks of the file's range.
     file: Option<Box<OpenFile>>,
     /// Few items have this, and each moves several times on its way.
@@ -28,6 +30,10 @@ pub(crate) struct Item {
 impl Item {
     pub(crate) fn new(pieces: impl Into<Segments>) -> Self {
         Self { pieces: pieces.into(), ..Self::default() }
+    }
+
+    pub(crate) fn lent(loan: &SendLoan) -> Self {
+        Self { is_lent: true, ..Self::new(loan) }
     }
 
     pub(crate) fn of_file(file: OpenFile) -> Self {
@@ -45,11 +51,14 @@ impl Item {
 
     /// Returns true if `split` would find something.
     pub(crate) fn has_extra(&self) -> bool {
-        self.is_file() || !self.attachment.is_empty()
+        self.is_file() || self.is_lent || !self.attachment.is_empty()
     }
 
     /// Takes what does not travel in the message.
     pub(crate) fn split(&mut self) -> Extra<Self> {
+        if self.is_lent {
+            return Extra::Encoding(self.pieces.clone());
+        }
         let Some(file) = self.file.take() else { return Extra::Attachment(mem::take(&mut self.attachment)) };
         let mut watched = self.watched.take();
         let end = iter::from_fn(move || {

@@ -15,7 +15,7 @@ use pyo3::{
     types::{PyBytes, PyTuple},
 };
 use ucrpc::{
-    Bytes, Status, Streaming,
+    Bytes, SendLoan, Status, Streaming,
     raw::{__private::send_queued, streaming::StreamSender},
 };
 
@@ -183,8 +183,26 @@ impl Sender {
         })
     }
 
-    /// Sends a batch on the host as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
-    /// something to read.
+    /// Sends a batch on the host as many messages, which the transport reads in place. When the operation ends in any way, it copies
+    /// those that have not left. This also gives false as soon as `replies` has something to read.
+    ///
+    /// It is not for UCX, which may go on reading a region's memory after that.
+    fn lend_pieces(&self, py: Python<'_>, batch: &Batch, replies: Option<&Receiver>) -> PyResult<Op> {
+        let pieces = batch.on_host()?.sources(py)?.into_pieces(PIECE);
+        let loans: Vec<_> = pieces.into_iter().map(SendLoan::new).collect();
+        let sender = Self(self.0.clone());
+        Ok(unless_replied(replies, async move {
+            for (number, loan) in (1..).zip(&loans) {
+                // Waiting until the last one has left the queue leaves little to copy.
+                if !sender.send_item(Item::lent(loan), number == loans.len()).await {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        }))
+    }
+
+    /// Like `lend_pieces`, but copies each message when there is room for it.
     fn send_pieces(&self, py: Python<'_>, batch: &Batch, as_batches: bool, replies: Option<&Receiver>) -> PyResult<Op> {
         Ok(self.send_each(copies(batch.on_host()?.sources(py)?, as_batches), replies))
     }

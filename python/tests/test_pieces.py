@@ -21,6 +21,7 @@ from test_cancellation import at_each_turn, eventually
 
 import ucrpc
 from ucrpc import _native
+from ucrpc._arrays import _cursor
 from ucrpc._arrays._dtypes import Array
 from ucrpc._client import _binding
 from ucrpc._payload import _chunked
@@ -398,6 +399,38 @@ def test_a_call_in_pieces_can_be_cancelled_at_each_turn(kind: str) -> None:
     with served(kind) as (store, channel, _):
         asyncio.run(main(channel._settings.addresses))
         assert not any("stalled" in str(error) for error in store.errors)
+
+
+def test_pieces_that_wait_keep_their_bytes_when_their_transfer_is_interrupted() -> None:
+    state = {str(it): np.random.default_rng(it).integers(1, 100, it, "int8") for it in (700_000, 0, 3, 900_000)}
+    expected = b"".join(it.tobytes() for it in state.values())
+    sender, pieces = _native.pipe()
+    lending = sender.lend_pieces(next(_cursor.walk(_native.Spans(state), len(expected))), None)
+    with pytest.raises(TimeoutError):
+        lending.wait(0.01)
+    for array in state.values():
+        array.fill(0)
+
+    sender.finish()
+    assert b"".join(ucrpc.Stream(pieces, None, _native.Unread.read, None)) == expected
+
+
+@KINDS
+@pytest.mark.parametrize("transport", ["tcp", "shm"])
+def test_a_result_keeps_its_bytes_if_it_changes_as_soon_as_its_call_ends(kind: str, transport: str) -> None:
+    @contextlib.contextmanager
+    def then_clear(method: str, cx: ucrpc.Context) -> Iterator[None]:
+        yield
+        store.own["a"].fill(0)
+
+    store = AsyncStore() if kind == "async" else Store()
+    options: Any = {"workers": int(kind == "workers"), "interceptors": [then_clear]}
+    with ucrpc.Server(listen_address(transport), ucrpc.Service.of(store, "test.Store"), **options) as server:
+        remote = ucrpc.Channel(server.address, timeout=PATIENCE, max_message=HUGE).proxy(Store, "test.Store")
+        # The last batch has one byte, a few pieces, or more than the window of a stream.
+        for size in 700_001, 1_300_000, 2_099_999, STALLING:
+            store.own = {"a": np.ones(size, "int8")}
+            assert remote.weights()["a"].all()
 
 
 def test_the_channels_timeout_ends_a_transfer_and_frees_its_memory() -> None:

@@ -1,6 +1,6 @@
 //! Lists of contiguous memory that any thread may read or fill, and their copies for the transport.
 
-use std::{ops::Range, ptr::NonNull};
+use std::{ops::Range, ptr::NonNull, sync::Arc};
 
 use pyo3::prelude::*;
 use ucrpc::{Bytes, transport::__private::gather::Memory};
@@ -82,6 +82,33 @@ impl Runs {
     /// Each run with its offset.
     pub(super) fn iter(&self) -> impl Iterator<Item = (usize, &[u8])> {
         (0..self.list.len()).map(|index| (self.list[index].0, self.get(index)))
+    }
+
+    /// Cuts all bytes into lists of `len` bytes, without a copy. Only the last one may be shorter.
+    pub(crate) fn into_pieces(self, len: usize) -> Vec<Vec<Bytes>> {
+        let (runs, mut pieces, mut room) = (Arc::new(self), Vec::<Vec<Bytes>>::new(), 0);
+        for index in 0..runs.list.len() {
+            let mut rest = Bytes::from_owner(Run(runs.clone(), index));
+            while !rest.is_empty() {
+                if room == 0 {
+                    pieces.push(Vec::new());
+                    room = len;
+                }
+                let part = rest.split_to(room.min(rest.len()));
+                room -= part.len();
+                pieces.last_mut().expect("there is room").push(part);
+            }
+        }
+        pieces
+    }
+}
+
+/// The run with this index.
+struct Run(Arc<Runs>, usize);
+
+impl AsRef<[u8]> for Run {
+    fn as_ref(&self) -> &[u8] {
+        self.0.get(self.1)
     }
 }
 

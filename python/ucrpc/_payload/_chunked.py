@@ -58,10 +58,12 @@ class Writer:
         if self._size <= _SINGLE and device is None:
             return bool((yield sender.send([self._head, *map(_ndarrays.packed, self._spans.arrays.values())])))
 
+        is_ucx = batches is not None
         if self._size < _BATCH:
             batches = None
         if batches is not None:
             batches.want()
+        as_batches = batches is not None
         if not (yield sender.send(self._head)):
             return False
 
@@ -69,7 +71,8 @@ class Writer:
         if device is not None:
             return (yield from _staging.send(cursor, device, sender, batches, replies))
         for batch in cursor:
-            if not (yield sender.send_pieces(batch, batches is not None, replies)):
+            op = sender.send_pieces(batch, as_batches, replies) if is_ucx else sender.lend_pieces(batch, replies)
+            if not (yield op):
                 return False
         return True
 

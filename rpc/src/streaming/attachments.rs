@@ -87,6 +87,8 @@ impl<T: 'static> Streaming<T> {
 pub enum Extra<T> {
     /// Its attachment, which may be empty.
     Attachment(Segments),
+    /// Its own encoding, which is sent as it is. Encoding the item would copy a [`SendLoan`](ucrpc_transport::SendLoan) in it.
+    Encoding(Segments),
     /// The messages that take its place.
     Instead(Streaming<T>),
 }
@@ -108,6 +110,12 @@ pub fn expand<T: 'static>(items: Streaming<T>, split: fn(&mut T) -> Extra<T>) ->
             match split(&mut item) {
                 Extra::Attachment(attachment) => {
                     beside.attachment = attachment;
+                    return Poll::Ready(Some(Ok(item)));
+                }
+                Extra::Encoding(encoding) => {
+                    if beside.destination.is_some() && !encoding.is_empty() {
+                        (beside.attachment, beside.is_encoding) = (encoding, true);
+                    }
                     return Poll::Ready(Some(Ok(item)));
                 }
                 Extra::Instead(messages) => instead = Some(messages),

@@ -51,7 +51,7 @@ impl StreamWriter {
         let mut unsent = UnsentBytes::new(self.stream());
         let stream = self.stream().clone();
         messages.connect_sender(&stream);
-        let mut beside = Beside { attachment: Segments::new(), destination: Some(&stream) };
+        let mut beside = Beside { destination: Some(&stream), ..Beside::default() };
         std::future::poll_fn(|cx| {
             let sent = match self.poll_burst(&mut messages, &mut beside, cx) {
                 Poll::Ready(Ok(Burst::Waiting)) if self.stream().is_idle(cx) => {
@@ -94,15 +94,20 @@ impl StreamWriter {
                     };
                 }
 
-                let mut message = MessageBuf::encode(&{ message }, 0);
-                follows_short = message.short_len().is_some_and(|len| len <= MAX_PACKED);
-                if beside.attachment.is_empty() && self.stream().write_short(&mut message) {
-                    continue;
+                if beside.is_encoding {
+                    (beside.is_encoding, follows_short, self.attached) = (false, false, 0);
+                    self.pending = Some(std::mem::take(&mut beside.attachment));
+                } else {
+                    let mut message = MessageBuf::encode(&{ message }, 0);
+                    follows_short = message.short_len().is_some_and(|len| len <= MAX_PACKED);
+                    if beside.attachment.is_empty() && self.stream().write_short(&mut message) {
+                        continue;
+                    }
+                    let (mut whole, attachment) = (message.segments(), std::mem::take(&mut beside.attachment));
+                    self.attached = attachment.len();
+                    attachment.into_vec().into_iter().for_each(|piece| whole.push(piece));
+                    self.pending = Some(whole);
                 }
-                let (mut whole, attachment) = (message.segments(), std::mem::take(&mut beside.attachment));
-                self.attached = attachment.len();
-                attachment.into_vec().into_iter().for_each(|piece| whole.push(piece));
-                self.pending = Some(whole);
             }
             ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
         }

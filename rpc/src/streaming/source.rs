@@ -16,6 +16,8 @@ pub(super) type Next<T> = Poll<Option<Result<T, Status>>>;
 pub(crate) struct Beside<'a> {
     /// The reader leaves this empty, and the source sets it with a message that has an attachment.
     pub(crate) attachment: Segments,
+    /// `attachment` is instead the message's own encoding. A source may say so only if there is a `destination`.
+    pub(crate) is_encoding: bool,
     /// The stream to which the reader writes each message before it asks for the next one. `None` if the application reads them.
     pub(crate) destination: Option<&'a StreamCore>,
 }

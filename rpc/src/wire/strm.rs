@@ -237,10 +237,14 @@ impl StreamFrameMeta {
 
     /// Encodes a frame for the transport. Short data is copied behind the meta, which costs less than a body.
     pub(crate) fn encode_frame(&self, data: Segments, limits: &Limits) -> Result<Frame, EncodeError> {
-        match data.pieces() {
-            [short] if short.len() <= SHORT_DATA => self.encode_with(short.len(), short, limits).map(Frame::from),
-            _ => Ok(Frame::new(self.encode_head(data.len(), limits)?, data.into_body())),
+        // Asking a loan for its pieces would copy it.
+        let len = data.len();
+        if len <= SHORT_DATA
+            && let [short] = data.pieces()
+        {
+            return self.encode_with(len, short, limits).map(Frame::from);
         }
+        Ok(Frame::new(self.encode_head(len, limits)?, data.into_body()))
     }
 
     /// Encodes a frame without data. A few bytes are within every limit.
