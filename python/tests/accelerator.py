@@ -57,6 +57,9 @@ def _simulate():
 if not IS_REAL:
     _library = ctypes.CDLL(_STAND_IN) if IS_CUDA else _simulate()
     torch.set_num_threads(1)
+if IS_CUDA and not IS_REAL:
+    # The stand-in has no reductions. Like the original, this waits for the current stream.
+    torch.equal = lambda one, other, on_host=torch.equal: on_host(one.cpu(), other.cpu())
 FIRST = torch.device("cuda" if IS_CUDA else "sim", 0)
 LAST = torch.device(FIRST.type, torch.accelerator.device_count() - 1)
 

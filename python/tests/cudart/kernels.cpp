@@ -1,6 +1,7 @@
 // The few kernels of torch that the tests need, recognized by their mangled names:
 //
 // - `fill_` of a contiguous tensor,
+// - the product of a contiguous tensor of float32 and a number,
 // - copies within one dtype, and from float32 to bfloat16,
 // - `torch.cuda._sleep`, whose cycle is a nanosecond here.
 //
@@ -111,6 +112,14 @@ std::function<void()> elementwise_work(string_view name, void **arguments) {
     if (is_contiguous && has(name, FILL_FUNCTOR)) {
         std::string value(static_cast<char *>(arguments[1]), size_after(name, FILL_FUNCTOR));
         return [=, to = argument<char *>(arguments, 2)] { fill(bytes_at(to), count, value); };
+    }
+
+    if (is_contiguous && has(name, "AUnaryFunctorIfffNS0_15binary_internal10MulFunctorIf")) {
+        // The functor has an empty member, and then the number.
+        return [=, factor = argument<Pair<float>>(arguments, 1).from, data = argument<Pair<char *>>(arguments, 2)] {
+            auto *to = reinterpret_cast<float *>(bytes_at(data.to)), *from = reinterpret_cast<float *>(bytes_at(data.from));
+            for (size_t index = 0; index < count; index++) to[index] = from[index] * factor;
+        };
     }
 
     bool copies_float8 = has(name, "float8_copy_kernel") && has(name, "Float8_");
