@@ -175,11 +175,18 @@ char *const hidden = map_arena(PROT_READ | PROT_WRITE);
 std::atomic<size_t> pageable_bytes;
 REGISTER_ALLOCATOR(KIND, &on_device);
 
+// The one range that the program has pinned itself.
+std::atomic<uintptr_t> registered_start, registered_len;
+
+bool is_pinned_at(const void *address) {
+    return pinned.contains(address) || uintptr_t(address) - registered_start < registered_len;
+}
+
 struct Hooks final : PrivateUse1HooksInterface {
     bool isBuilt() const override { return true; }
     bool isAvailable() const override { return true; }
     bool hasPrimaryContext(DeviceIndex) const override { return true; }
-    bool isPinnedPtr(const void *address) const override { return pinned.contains(address); }
+    bool isPinnedPtr(const void *address) const override { return is_pinned_at(address); }
     Allocator *getPinnedMemoryAllocator() const override { return &pinned; }
 };
 
@@ -221,7 +228,7 @@ Tensor queue_copy(const Tensor &from, const Tensor &to, bool non_blocking) {
     Mark end = enqueue(stream, [from = borrow(from), to = borrow(to)] { to().copy_(from()); });
     if (!from.is_cpu() && !to.is_cpu()) return to;
 
-    bool is_pinned = pinned.contains((to.is_cpu() ? to : from).data_ptr());
+    bool is_pinned = is_pinned_at((to.is_cpu() ? to : from).data_ptr());
     if (!is_pinned) pageable_bytes += to.nbytes();
     if (!is_pinned || !non_blocking) wait_for(end);
     return to;
@@ -255,6 +262,12 @@ extern "C" void hold_stream(int device, int stream, bool is_held) {
     Queue &queue = queues[{device, stream}];
     queue.held_from = is_held ? queue.queued : SIZE_MAX;
     released.notify_all();
+}
+
+// Stands for `cudaHostRegister`, and with a length of 0 for `cudaHostUnregister`.
+extern "C" void register_range(uintptr_t start, size_t len) {
+    registered_start = start;
+    registered_len = len;
 }
 
 // The bytes that a real driver would have copied with a processor, because their host memory was not pinned.

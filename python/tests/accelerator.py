@@ -102,6 +102,23 @@ def long_kernel():
         end_kernel()
 
 
+@contextlib.contextmanager
+def registered(array):
+    """Pins the memory of an array of NumPy during the block."""
+    if IS_CUDA:
+        torch.cuda.check_error(torch.cuda.cudart().cudaHostRegister(array.ctypes.data, array.nbytes, 0))
+    else:
+        _library.register_range(ctypes.c_size_t(array.ctypes.data), ctypes.c_size_t(array.nbytes))
+    try:
+        yield
+    finally:
+        torch.accelerator.synchronize()
+        if IS_CUDA:
+            torch.cuda.check_error(torch.cuda.cudart().cudaHostUnregister(array.ctypes.data))
+        else:
+            _library.register_range(ctypes.c_size_t(0), ctypes.c_size_t(0))
+
+
 class _Counts(ctypes.Structure):
     _fields_ = [(it, ctypes.c_long) for it in ("contexts", "device_waits", "waiting", "spinning", "pageable_bytes")]
 

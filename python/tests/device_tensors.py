@@ -13,12 +13,13 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pydantic
 import pytest
 import test_ownership
 import torch
-from accelerator import FIRST, IS_CUDA, LAST, another_stream, delay, long_kernel
+from accelerator import FIRST, IS_CUDA, LAST, another_stream, delay, long_kernel, registered
 from support import HERE, PATIENCE, listen_address, run, start_script, until
 from test_cancellation import eventually
 from test_manual import blocks
@@ -371,6 +372,40 @@ def test_a_receive_overwrites_no_pinned_memory_that_a_queued_copy_still_reads(vi
             receive(new := next(fresh))
             torch.accelerator.synchronize(LAST)
             assert holds(copy, old) and holds(pinned, new)
+
+
+@pytest.mark.parametrize("owner", ["numpy", "region"])
+def test_an_array_that_the_program_has_registered_counts_as_pinned(owner, size):
+    array = np.zeros(N, "f4") if owner == "numpy" else ucrpc.Region(8 << 20).empty(N, "f4")
+    service = ucrpc.Service("test.Pinned")
+
+    @service.method
+    def swap(x, value: int):
+        return np.full(N, value if holds(x, value - 1) else 0, "f4")
+
+    @service.raw
+    def echo(message, cx):
+        cx.send(cx.arrays)
+        return b""
+
+    def being_filled(value):
+        torch.from_numpy(array).copy_(fill_late(full(1), value), non_blocking=True)
+        return array
+
+    with (
+        ucrpc.Server(listen_address("tcp"), service) as server,
+        connected(server.address) as channel,
+        registered(array),
+    ):
+        assert holds(channel.bind(swap)(being_filled(next(fresh)), value := next(fresh)), value)
+        reply = channel.call("test.Pinned/echo", send={"x": being_filled(value := next(fresh))})
+        assert holds(reply.arrays["x"], value)
+
+        array.fill(old := next(fresh))
+        copy = fill_late(full(1), 0).copy_(torch.from_numpy(array), non_blocking=True)
+        channel.bind(swap, into={"result": array})(np.full(1, old, "f4"), new := next(fresh))
+        torch.accelerator.synchronize()
+        assert holds(copy, old) and holds(array, new)
 
 
 def test_no_call_overtakes_a_future_that_receives_into_pinned_memory(size):

@@ -29,7 +29,7 @@ use crate::{
     errors::invalid,
     memory::{
         device::DeviceArray,
-        ndarray::{NDARRAY, is_foreign, to_array},
+        ndarray::{NDARRAY, Pinning, to_array},
     },
 };
 
@@ -71,6 +71,7 @@ struct Encoder<'py> {
     is_request: bool,
     has_other_keys: bool,
     arrays: Bound<'py, PyDict>,
+    pinning: Pinning,
     /// The message, if that is a dictionary.
     top: Option<Bound<'py, PyDict>>,
     /// The keys of `top` by the addresses of their values. It is filled for the first array.
@@ -137,7 +138,7 @@ impl<'py> Encoder<'py> {
             self.enter(Rest::Tuple(tuple.iter()), origin)
         } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
             // An array that has replaced another value comes from `to_array`.
-            let array = if replaced == 0 && is_foreign(value)? { &to_array(value, false)? } else { value };
+            let array = if replaced == 0 && self.pinning.is_possible(py)? { &to_array(value, false)? } else { value };
             self.refer(ARRAY, array, origin)
         } else if value.is_instance_of::<DeviceArray>() {
             self.refer(ARRAY, value, origin)
@@ -298,6 +299,7 @@ pub(crate) fn encode<'py>(
         arrays: PyDict::new(py),
         top: None,
         names: BTreeMap::new(),
+        pinning: Pinning::default(),
         simplifier,
         simplifiers: BTreeMap::new(),
         key_text,

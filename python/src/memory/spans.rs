@@ -15,7 +15,7 @@ use super::{
     device::{self, DeviceArray},
     export::View,
     footprint::{self, Block},
-    ndarray::{NDARRAY, is_foreign, to_array},
+    ndarray::{NDARRAY, Pinning, to_array},
     release::allow_forks,
 };
 use crate::{callback, errors::invalid};
@@ -67,8 +67,9 @@ struct Builder<'py> {
     are_targets: bool,
     /// The program has just passed the arrays, so its queued copies may still be filling them.
     are_new: bool,
-    /// The targets for which [`is_foreign`] holds.
-    foreign: Vec<Bound<'py, PyAny>>,
+    pinning: Pinning,
+    /// The targets that may be pinned.
+    doubtful: Vec<Bound<'py, PyAny>>,
 }
 
 impl<'py> Builder<'py> {
@@ -97,8 +98,8 @@ impl<'py> Builder<'py> {
             if self.are_targets && !view.is_writable() {
                 return Err(invalid(format!("into[{}] is read-only", name.repr()?)));
             }
-            if self.are_targets && is_foreign(&array)? {
-                self.foreign.push(array.clone());
+            if self.are_targets && self.pinning.is_possible(array.py())? {
+                self.doubtful.push(array.clone());
             }
             let elements = view.elements();
             let is_packed = has_wire_order && elements.are_contiguous();
@@ -124,7 +125,7 @@ impl<'py> Builder<'py> {
     ) -> PyResult<()> {
         let py = arrays.py();
         let is_array = value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?);
-        if !is_array || (self.are_new && is_foreign(&value)?) {
+        if !is_array || (self.are_new && self.pinning.is_possible(py)?) {
             value = to_array(&value, self.are_targets)?;
             arrays.set_item(name, &value)?;
         }
@@ -133,9 +134,9 @@ impl<'py> Builder<'py> {
 
     fn finish(self, arrays: Bound<'py, PyDict>) -> PyResult<Spans> {
         let size = self.spans.iter().fold(0, |size: usize, span| size.saturating_add(span.len));
-        let has_pinned = !self.foreign.is_empty() && {
+        let has_pinned = !self.doubtful.is_empty() && {
             let has_pinned = HAS_PINNED.import(arrays.py(), "ucrpc._arrays._device", "has_pinned")?;
-            callback::call(has_pinned, (self.foreign,))?.is_truthy()?
+            callback::call(has_pinned, (self.doubtful,))?.is_truthy()?
         };
         Ok(Spans { list: self.spans, arrays: arrays.unbind(), size, has_pinned })
     }
@@ -180,7 +181,7 @@ impl Spans {
 #[pymethods]
 impl Spans {
     /// Raises `TypeError` for a value that cannot travel. With `are_targets`, it raises `ValueError` for one that cannot be filled.
-    /// With `are_new`, `to_array` also sees the arrays of NumPy that may be pinned.
+    /// With `are_new`, `to_array` also sees the arrays of NumPy if they may be pinned.
     #[new]
     #[pyo3(signature = (values, are_targets = false, are_new = false))]
     fn new(values: &Bound<'_, PyDict>, are_targets: bool, are_new: bool) -> PyResult<Self> {

@@ -118,6 +118,17 @@ Status cudaHostAlloc(char **out, size_t size) {
     return SUCCESS;
 }
 
+Status cudaHostRegister(char *address, size_t size) {
+    std::lock_guard lock(mutex);
+    allocations[address] = {size, {Kind::PINNED, use_device()}};
+    return SUCCESS;
+}
+
+Status cudaHostUnregister(char *address) {
+    forget(address);
+    return SUCCESS;
+}
+
 Status cudaFreeHost(char *address) {
     if (address) munmap(address, forget(address).size);
     return SUCCESS;

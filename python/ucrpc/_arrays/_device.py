@@ -99,9 +99,9 @@ def streams_that_may_fill(array: Array) -> list[Any]:
 
 
 def has_pinned(targets: list[Array]) -> bool:
-    """For `_native.Spans`."""
+    """For `_native.Spans`, which asks only if there are `started_devices`."""
     global in_use
-    found = bool(started_devices()) and any(map(_is_pinned, targets))
+    found = any(map(_is_pinned, targets))
     in_use |= found
     return found
 

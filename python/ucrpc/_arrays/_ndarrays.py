@@ -21,7 +21,7 @@ ArrayLike: TypeAlias = (
 def to_array(value: Any, is_target: bool = False) -> Array:
     """An array that shares the memory of `value`, or an `OnDevice` in its place."""
     array = value if type(value) is np.ndarray else _converted(value)
-    if is_target or type(value) is bytes or array.base is None:
+    if is_target or type(value) is bytes or isinstance(array, OnDevice):
         return array
     streams = streams_that_may_fill(array)
     return cast(Array, Unfilled(array, streams)) if streams else array
