@@ -1,6 +1,10 @@
 //! A channel, and the four kinds of calls.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
 use ucrpc::transport::__private::Locator;
@@ -18,6 +22,7 @@ use crate::{
     item::Item,
     layout::Packed,
     limits,
+    lock::lock,
     op::Op,
     own_calls::Places,
     request::Request,
@@ -103,6 +108,8 @@ pub(crate) struct Channel {
     scope: CancelScope,
     /// The server of calls whose statistics name none, which are those outside a cluster.
     address: Option<Arc<str>>,
+    /// The last ones that `set_credentials` has taken.
+    credentials: Mutex<Option<Bytes>>,
 }
 
 impl Channel {
@@ -129,7 +136,8 @@ impl Channel {
         }
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
         let address = settings.addresses.first().map(|address| address.as_str().into());
-        Ok(Self { inner, places: Places::of(&settings.addresses), scope: scope.clone(), address })
+        let places = Places::of(&settings.addresses);
+        Ok(Self { inner, places, scope: scope.clone(), address, credentials: Mutex::default() })
     }
 
     /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which
@@ -141,8 +149,15 @@ impl Channel {
         builder.on(idle.handle()).connect_lazy().map(drop).map_err(setup_failed)
     }
 
-    fn set_credentials(&self, credentials: &[u8]) {
-        self.inner.set_credentials(Bytes::copy_from_slice(credentials));
+    /// Returns false and changes nothing if these would replace other credentials, unless it `may_replace` them.
+    fn set_credentials(&self, credentials: &[u8], may_replace: bool) -> bool {
+        let mut current = lock(&self.credentials);
+        match current.as_deref() {
+            Some(same) if same == credentials => {}
+            Some(_) if !may_replace => return false,
+            _ => self.inner.set_credentials(current.insert(Bytes::copy_from_slice(credentials)).clone()),
+        }
+        true
     }
 
     fn is_busy(&self) -> bool {

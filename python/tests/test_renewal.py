@@ -1,8 +1,10 @@
 """A channel renews the token of its open streams, also while it starts no call."""
 
 import asyncio
+import contextvars
+import itertools
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 from support import PATIENCE, listen_address, until
@@ -73,3 +75,54 @@ def test_an_async_stream_renews_its_token_after_the_function_has_raised(caplog: 
     with directory.server("tcp") as server:
         asyncio.run(main(server.address))
     until(lambda: all(thread.name != "ucrpc-credentials" for thread in threading.enumerate()))
+
+
+@feed.method
+def who() -> str:
+    return str(ucrpc.context().identity)
+
+
+@pytest.fixture
+def address() -> Iterator[str]:
+    with ucrpc.Server(listen_address("tcp"), feed, authenticator=lambda token, _: token.decode()) as server:
+        yield server.address
+
+
+@pytest.mark.parametrize("default", [{}, {"default": b"service"}])
+def test_no_task_calls_with_the_token_of_another(address: str, default: dict[str, bytes]) -> None:
+    token: contextvars.ContextVar[bytes] = contextvars.ContextVar("token", **default)
+
+    async def main() -> list[str | BaseException]:
+        call = ucrpc.AsyncChannel(address, credentials=token.get, timeout=PATIENCE).bind(who)
+
+        async def call_as(user: bytes) -> str:
+            token.set(user)
+            return await call()
+
+        return list(await asyncio.gather(call_as(b"guest"), call_as(b"admin"), return_exceptions=True))
+
+    guest, admin = asyncio.run(main())
+    assert guest == "guest" and isinstance(admin, ValueError) and "a channel for each user" in str(admin)
+
+
+def test_no_thread_calls_with_the_token_of_another(address: str) -> None:
+    own = threading.local()
+    call = ucrpc.Channel(address, credentials=lambda: own.token, timeout=PATIENCE).bind(who)
+    own.token = b"guest"
+    assert call() == "guest"
+    own.token = b"admin"
+    with pytest.raises(ValueError, match="a channel for each user"):
+        call()
+
+
+def test_a_token_may_be_new_each_time_and_its_function_may_need_the_callers_lock(address: str) -> None:
+    lock, numbers = threading.RLock(), itertools.count()
+
+    def mint() -> bytes:
+        with lock:
+            return b"%d" % next(numbers)
+
+    call = ucrpc.Channel(address, credentials=mint, timeout=PATIENCE).bind(who)
+    identities = {call() for _ in range(3)}
+    with lock:
+        assert len(identities | {call()}) == 4

@@ -300,6 +300,7 @@ class Channel(Caller):
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
         A method of a proxy keeps the proxy's other options. The function returns only the result, without metadata.
+        As with `functools.partial`, each call sees what the dictionaries of `metadata` and `into` have by then.
         """
         return self._bind(Binding(self, method, options))
 

@@ -10,6 +10,7 @@ from .._core import _metadata
 from .._payload._options import CallOptions
 from ._channel_options import ChannelOptions
 from ._interceptors import NO_INTERCEPTION, ClientCall, ClientInterceptor, Interception
+from ._renewal import check_independence
 
 # A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
 _NOTICEABLE = 0.001
@@ -46,8 +47,9 @@ class Hooks:
         return token
 
     def renew(self, channel: _native.Channel) -> None:
-        if (token := self.credentials()) is not None:
-            channel.set_credentials(token)
+        if (token := self.credentials()) is not None and not channel.set_credentials(token, False):
+            check_independence(self.credentials, token)
+            channel.set_credentials(token, True)
 
     def begin(
         self,

@@ -92,7 +92,7 @@ impl Channel {
     /// Replaces the credentials of this channel and its clones, for example before a token expires.
     ///
     /// Later calls use new connections, while running calls and open streams stay on the old ones. Nothing happens if the credentials
-    /// are the same as before.
+    /// are the same as before. A call that has not left yet also takes the new ones, so make another channel for another identity.
     ///
     /// A server of ucrpc lets those calls and streams outlive their former credentials, if its authenticator returns
     /// [the same identity](crate::server::ServerBuilder::reauthenticate) for the new ones. They must reach it before the former expire.
