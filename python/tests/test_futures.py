@@ -84,12 +84,18 @@ def test_a_trainer_sends_a_gibibyte_and_goes_on() -> None:
 
 
 SENDER = """
-import atexit, multiprocessing, sys, numpy, ucrpc
+import atexit, multiprocessing, sys, threading, time, numpy, ucrpc
 
 def send():
     with ucrpc.Channel(sys.argv[1], timeout=60) as channel:
         for _ in range(20):
             ucrpc.future(channel.bind("test.Log/record"), batch=numpy.zeros(1 << 20, "uint8"))
+
+def send_last():
+    while not threading._SHUTTING_DOWN:
+        time.sleep(0.01)
+    time.sleep(0.1)
+    send()
 """
 
 
@@ -99,6 +105,7 @@ def send():
         "send()",
         "atexit.register(send)",
         "multiprocessing.get_context('fork').Process(target=send).start()",
+        "multiprocessing.get_context('fork').Process(target=threading.Thread(target=send_last).start).start()",
     ],
 )
 def test_the_exit_waits_for_futures(served: tuple[Log, str], ending: str) -> None:
@@ -107,6 +114,12 @@ def test_the_exit_waits_for_futures(served: tuple[Log, str], ending: str) -> Non
     first = f"ucrpc.future(ucrpc.Channel(sys.argv[1], timeout=60).bind('{NAME}/extremes'), batch=[]).result()\n"
     run_script(SENDER + (first if "atexit" in ending else "") + ending, address)
     assert log.recorded == 20
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="a future's thread cannot start during the exit")
+def test_the_exit_waits_for_futures_if_it_is_the_first_to_use_the_package(served: tuple[Log, str]) -> None:
+    run_script(SENDER + "atexit.register(send)", served[1])
+    assert served[0].recorded == 20
 
 
 HOLDER = """

@@ -37,6 +37,19 @@ _awaited: set[object] = set()
 _loops: list[Callable[..., object]] = []
 
 
+def add_future(future: concurrent.futures.Future[Any], has_deadline: bool) -> None:
+    """Makes the exit wait until `future` is removed from `futures`."""
+    futures[future] = has_deadline
+    # A child of multiprocessing may skip `atexit`. Once its target has returned, it waits only for its threads.
+    if threading._SHUTTING_DOWN and _is_child() and not threading.current_thread().daemon:  # type: ignore[attr-defined]
+        with contextlib.suppress(RuntimeError):
+            threading.Thread(target=_wait_for, args=[{future: has_deadline}], name="ucrpc-exit").start()
+
+
+def _is_child() -> bool:
+    return "multiprocessing" in sys.modules and sys.modules["multiprocessing"].parent_process() is not None
+
+
 @contextlib.contextmanager
 def delayed() -> Iterator[None]:
     """The exit waits for this block. Once the exit has begun, the thread stops for good before or after the block."""
@@ -127,10 +140,10 @@ class _AfterAtexit:
         self._is_exiting = True
 
     def __del__(self) -> None:
-        if self._is_exiting:
-            _finish_futures()
-            if "torch" in sys.modules:
-                _stop_threads()
+        # Nor does `atexit` call a function that was registered while it ran the others. A new child has no futures.
+        _finish_futures()
+        if self._is_exiting and "torch" in sys.modules:
+            _stop_threads()
 
 
 def _after_fork() -> None:

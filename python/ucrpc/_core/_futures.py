@@ -65,10 +65,10 @@ def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> co
         release_arrays(error)
         if steps is None or not isinstance(error, RpcError):
             raise
-        _exit.futures[outcome] = True
+        _exit.add_future(outcome, True)
         loop.call_soon_threadsafe(_end, outcome, outcome.set_exception, error)
     else:
-        _exit.futures[outcome] = has_deadline
+        _exit.add_future(outcome, has_deadline)
         loop.wait(first, steps, outcome)
     return outcome
 
