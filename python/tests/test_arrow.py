@@ -154,6 +154,11 @@ def test_a_reader_without_batches_sends_its_schema(channel: ucrpc.Channel) -> No
     assert_same(remote.batches(pa.RecordBatchReader.from_batches(MIXED.schema, [])), [MIXED.slice(5)])
 
 
+def test_one_batch_in_place_of_a_stream_names_the_remedy(channel: ucrpc.Channel) -> None:
+    with pytest.raises(TypeError, match="to_batches"):
+        channel.proxy(Data, "test.Data").count(MIXED)
+
+
 def test_arrow_on_asyncio(transport: str) -> None:
     async def main() -> None:
         async with (

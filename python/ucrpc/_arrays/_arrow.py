@@ -158,6 +158,8 @@ def _hides_fields(kind: Any) -> bool:
 
 def with_schema(items: Any) -> Any:
     """Gives a `RecordBatchReader` without batches an empty one, which carries its schema. Other items stay."""
+    if is_arrow(type(items)):
+        raise TypeError("a stream would iterate over the columns of this value: pass [batch], or table.to_batches()")
     is_reader = isinstance(items, getattr(sys.modules.get("pyarrow"), "RecordBatchReader", ()))
     return _at_least_one(items) if is_reader else items
 

@@ -247,7 +247,8 @@ def _simplify(value: Any) -> Any:
             return getattr(scalar, f"__{scalar.__name__}__")(value)
     if hasattr(value, "get_secret_value"):
         raise TypeError(f"{type(value).__name__} does not travel: send get_secret_value() in a field of its type")
-    raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
+    remedy = "make a list or a dict of it" if isinstance(value, Iterator) else "use a dataclass"
+    raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: {remedy}")
 
 
 def are_equal(sent: Any, got: Any) -> bool:

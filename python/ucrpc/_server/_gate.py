@@ -143,6 +143,8 @@ class Gate:
         That is the readers behind it, and those that are held up by a lock which its own interceptors have taken.
         """
         with self._lock:
+            # The readers that pass below have not kept it waiting.
+            obstacles = {it.path for it in self._loads or self._readers}
             if not self._loads and load is next(iter(self._nested or self._queue), None):
                 if all(it.is_intercepted for it in self._readers):
                     for reader in self._readers:
@@ -152,7 +154,7 @@ class Gate:
                 else:
                     for reader in [it for it in self._queue if not it.is_load]:
                         self._admit(reader, self._queue)
-            paths = set() if load.is_inside else {it.path for it in self._loads or self._readers} - self._reported
+            paths = set() if load.is_inside else obstacles - self._reported
             self._reported |= paths
             return paths
 

@@ -62,6 +62,8 @@ def _end(results: Connection, error: Exception | None) -> NoReturn:
 
 def _run_main(job: Job, setup: Setup, results: Connection) -> None:
     try:
+        if setup.device_index > 0 and setup.device_index >= (count := torch.accelerator.device_count()):
+            raise NotRun(f"it finds only {count}")
         _device.inherit(setup.device_index)
         for result in job.main(setup):
             results.send(result)

@@ -87,9 +87,9 @@ class Report:
         sizes = {load: _loads.size_of(it) for load, it in loads.items()}
         largest = max(sizes, key=sizes.__getitem__)
         print("Milliseconds until the tensors of another process hold the values, and of plain copies of as many bytes")
-        _print_row("", [*loads, largest])
-        _print_row("tensors", [f"{len(it):,}" for it in loads.values()])
-        _print_row("MB", [*(_two_digits(it / 1e6) for it in sizes.values()), "GB/s"])
+        _print_row("", [*loads, "GB/s of"])
+        _print_row("tensors", [*(f"{len(it):,}" for it in loads.values()), largest])
+        _print_row("MB", [_two_digits(it / 1e6) for it in sizes.values()])
         for name in names:
             figures, problem = self._run(name, _figures.ROWS[name])
             cells = [_two_digits(seconds * 1e3) for _, seconds in figures]
