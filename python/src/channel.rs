@@ -2,7 +2,7 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,7 +22,6 @@ use crate::{
     item::Item,
     layout::Packed,
     limits,
-    lock::lock,
     op::Op,
     own_calls::Places,
     request::Request,
@@ -108,8 +107,6 @@ pub(crate) struct Channel {
     scope: CancelScope,
     /// The server of calls whose statistics name none, which are those outside a cluster.
     address: Option<Arc<str>>,
-    /// The last ones that `set_credentials` has taken.
-    credentials: Mutex<Option<Bytes>>,
 }
 
 impl Channel {
@@ -137,7 +134,7 @@ impl Channel {
         let inner = py.detach(|| builder.connect_lazy()).map_err(setup_failed)?;
         let address = settings.addresses.first().map(|address| address.as_str().into());
         let places = Places::of(&settings.addresses);
-        Ok(Self { inner, places, scope: scope.clone(), address, credentials: Mutex::default() })
+        Ok(Self { inner, places, scope: scope.clone(), address })
     }
 
     /// Raises for settings that the constructor would refuse. Unlike that, it starts none of the process's dispatchers, after which
@@ -149,15 +146,8 @@ impl Channel {
         builder.on(idle.handle()).connect_lazy().map(drop).map_err(setup_failed)
     }
 
-    /// Returns false and changes nothing if these would replace other credentials, unless it `may_replace` them.
-    fn set_credentials(&self, credentials: &[u8], may_replace: bool) -> bool {
-        let mut current = lock(&self.credentials);
-        match current.as_deref() {
-            Some(same) if same == credentials => {}
-            Some(_) if !may_replace => return false,
-            _ => self.inner.set_credentials(current.insert(Bytes::copy_from_slice(credentials)).clone()),
-        }
-        true
+    fn set_credentials(&self, token: &[u8]) {
+        self.inner.set_credentials(Bytes::copy_from_slice(token));
     }
 
     fn is_busy(&self) -> bool {
@@ -165,7 +155,7 @@ impl Channel {
     }
 
     fn renew_running_calls(&self, credentials: &[u8]) {
-        self.inner.renew_running_calls(&Bytes::copy_from_slice(credentials));
+        self.inner.renew_running_calls(Bytes::copy_from_slice(credentials));
     }
 
     /// The fields of `ChannelStats` in `_client/_stats.py`, with their names.

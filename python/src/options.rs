@@ -31,6 +31,8 @@ pub(crate) struct PlainOptions {
     compression: Option<CompressType>,
     /// Set if there is a checksum, and true if that also covers the attachment.
     checksum: Option<bool>,
+    /// What the channel's function for credentials has returned for this call.
+    token: Option<Bytes>,
 }
 
 impl PlainOptions {
@@ -56,6 +58,7 @@ impl PlainOptions {
                 "request_id" => options.request_id = Some(text("str")?),
                 "repeatable" => options.repeatable = Some(value.extract().map_err(|_| wrong("bool"))?),
                 "compression" => options.compression = Some(to_compression(&text(r#"a name such as "gzip""#)?)?),
+                "_token" => options.token = to_key(&value)?,
                 _ => {}
             }
         }
@@ -87,6 +90,9 @@ impl PlainOptions {
         }
         if let Some(covers_attachment) = self.checksum {
             call = call.checksum(ChecksumType::Crc32c, covers_attachment);
+        }
+        if let Some(token) = self.token {
+            call = call.token(token);
         }
         call
     }

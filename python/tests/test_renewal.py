@@ -1,6 +1,8 @@
 """A channel renews the token of its open streams, also while it starts no call."""
 
 import asyncio
+import concurrent.futures
+import contextlib
 import contextvars
 import itertools
 import threading
@@ -92,27 +94,46 @@ def address() -> Iterator[str]:
 def test_no_task_calls_with_the_token_of_another(address: str, default: dict[str, bytes]) -> None:
     token: contextvars.ContextVar[bytes] = contextvars.ContextVar("token", **default)
 
-    async def main() -> list[str | BaseException]:
+    async def main() -> list[str]:
         call = ucrpc.AsyncChannel(address, credentials=token.get, timeout=PATIENCE).bind(who)
 
         async def call_as(user: bytes) -> str:
             token.set(user)
             return await call()
 
-        return list(await asyncio.gather(call_as(b"guest"), call_as(b"admin"), return_exceptions=True))
+        return list(await asyncio.gather(call_as(b"guest"), call_as(b"admin"), call_as(b"guest")))
 
-    guest, admin = asyncio.run(main())
-    assert guest == "guest" and isinstance(admin, ValueError) and "a channel for each user" in str(admin)
+    assert asyncio.run(main()) == ["guest", "admin", "guest"]
 
 
 def test_no_thread_calls_with_the_token_of_another(address: str) -> None:
     own = threading.local()
-    call = ucrpc.Channel(address, credentials=lambda: own.token, timeout=PATIENCE).bind(who)
-    own.token = b"guest"
-    assert call() == "guest"
-    own.token = b"admin"
-    with pytest.raises(ValueError, match="a channel for each user"):
-        call()
+    meeting = threading.Barrier(2, timeout=PATIENCE)
+
+    @contextlib.contextmanager
+    def meet(*_: object) -> Iterator[None]:
+        """Lets the other thread ask for its token before this one starts its call."""
+        meeting.wait()
+        yield
+
+    call = ucrpc.Channel(address, credentials=lambda: own.token, interceptors=[meet], timeout=PATIENCE).bind(who)
+
+    def call_as(user: str) -> set[str]:
+        own.token = user.encode()
+        return {call() for _ in range(5)}
+
+    with concurrent.futures.ThreadPoolExecutor(2) as pool:
+        assert list(pool.map(call_as, ["guest", "admin"])) == [{"guest"}, {"admin"}]
+
+
+def test_a_future_keeps_the_token_of_its_start(address: str) -> None:
+    users, token = ["alice", "bob", "bob", "alice"], [b""]
+    call = ucrpc.Channel(address, credentials=lambda: token[0], timeout=PATIENCE).bind(who)
+    futures = []
+    for user in users:
+        token[0] = user.encode()
+        futures.append(ucrpc.future(call))
+    assert [it.result() for it in futures] == users
 
 
 def test_a_token_may_be_new_each_time_and_its_function_may_need_the_callers_lock(address: str) -> None:

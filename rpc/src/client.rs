@@ -5,7 +5,7 @@
 //
 // A call that has no connection yet waits in the `wait_queue`, from which `drain` sends it. The `gate` keeps the order of calls while a
 // channel changes its connection, and `outage` decides what waits for a server that is cut off. `subchannel/connect.rs` dials, also to try
-// RDMA again.
+// RDMA again. `credentials` says which connections a call may take.
 
 mod answers;
 mod attempts;
@@ -15,6 +15,7 @@ pub(crate) mod call;
 mod channel;
 mod channel_call;
 mod connection;
+pub(crate) mod credentials;
 mod deadlines;
 mod drain;
 pub(crate) mod ending;

@@ -34,6 +34,8 @@ pub(crate) enum Harm {
 #[derive(Debug, Default)]
 pub(crate) struct Call {
     pub(crate) during: Range<Duration>,
+    /// The index of the channel's token at its start.
+    pub(crate) token: usize,
     pub(crate) is_stream: bool,
     pub(crate) is_repeatable: bool,
     /// Its timeout may be too short even for a healthy server.

@@ -99,8 +99,9 @@ impl Script {
         // A relay keeps no order between a stream's messages and later calls, and repeats no call that may have run.
         let follows = self.follows.get().filter(|_| self.world.settings.relay.is_none());
         let is_repeatable = is_repeatable && self.world.settings.relay != Some(RelayAt::Client);
+        let token = self.world.witness.token();
         let calls = &mut self.world.witness.history().calls;
-        calls.push(Call { during, is_stream, is_repeatable, is_hasty, refusals: 0, end: None, follows });
+        calls.push(Call { during, token, is_stream, is_repeatable, is_hasty, refusals: 0, end: None, follows });
         (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
     }
 
@@ -167,11 +168,21 @@ impl Script {
         });
     }
 
+    /// The call starts at its first poll, with the token of that time.
+    fn start_later<C: IntoFuture>(&self, number: usize, call: C) -> impl Future<Output = C::Output> + use<C> {
+        let witness = self.world.witness.clone();
+        async move {
+            witness.history().calls[number].token = witness.token();
+            call.await
+        }
+    }
+
     fn download(self: &Rc<Self>) {
         let is_repeatable = fastrand::bool();
         let ((number, timeout), count) = (self.begin(true, is_repeatable), fastrand::usize(1..20));
         let order = Order { call: number, answer: count, carrier: carrier(), ..Order::default() };
         let call = self.client.list(order.into()).timeout(timeout).repeatable(is_repeatable);
+        let call = self.start_later(number, call);
         self.follow(number, timeout, async move { typed::check(order, call.await?, |it| it.payload).await });
     }
 
@@ -185,7 +196,7 @@ impl Script {
             .client
             .join(typed::messages(order, self.world.witness.attachments(), message))
             .metadata(ORDER, EchoRequest::from(order).payload);
-        let call = call.timeout(timeout).repeatable(is_repeatable);
+        let call = self.start_later(number, call.timeout(timeout).repeatable(is_repeatable));
         self.follow(number, timeout, async move { call.await.map(drop) });
     }
 

@@ -29,6 +29,11 @@ pub(crate) const ORDER: &str = "order-bin";
 /// The key of the metadata that tells the [`Refuser`] the number of a call.
 pub(crate) const NUMBER: &str = "number";
 
+/// A channel begins without a token, which counts as the first one.
+pub(crate) fn index_of(token: &[u8]) -> usize {
+    str::from_utf8(token).unwrap().parse().unwrap_or(0)
+}
+
 /// A value that counts until it is dropped.
 struct Counted {
     bytes: Bytes,
@@ -67,10 +72,13 @@ impl Witness {
         expiries.len().to_string()
     }
 
-    /// A channel begins without a token, which counts as the first one.
+    /// The index of the channel's newest token.
+    pub(crate) fn token(&self) -> usize {
+        self.expiries.lock().unwrap().len()
+    }
+
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Status> {
-        let index = str::from_utf8(token).unwrap().parse().unwrap_or(0_usize);
-        let has_expired = self.expiries.lock().unwrap().get(index).is_some_and(|at| *at <= clock::now());
+        let has_expired = self.expiries.lock().unwrap().get(index_of(token)).is_some_and(|at| *at <= clock::now());
         if has_expired { Err(Status::unauthenticated("the token has expired")) } else { Ok(()) }
     }
 
@@ -106,11 +114,13 @@ impl Witness {
         self.streams.lock().unwrap().extend(streams);
     }
 
-    fn begin(&self, order: Order) {
+    fn begin(&self, order: Order, cx: &CallContext) {
         self.read_streams();
         println!("{:?} the handler of call {} starts", clock::now(), order.call);
         let mut history = self.history();
         let ready = history.logs.iter().map(|log| log.received).collect();
+        let is_own = cx.peer().identity::<usize>().is_none_or(|user| *user == history.calls[order.call].token);
+        assert!(is_own, "guarantee 1: call {} runs as another user", order.call);
         history.runs.push(Run { call: order.call, ready });
     }
 }
@@ -140,7 +150,7 @@ impl Echo for Handler {
         let Some(order) = Order::of(&request) else { return Ok(EchoResponse::default()) };
         let witness = self.0.clone();
         let _running = self.0.held.clone();
-        witness.begin(order);
+        witness.begin(order, cx);
         let attachment = cx.take_attachment();
         assert!(attachment == content(order.call, attachment.len()), "guarantee 1: a wrong request");
         if !order.wait.is_zero() {
@@ -174,16 +184,16 @@ impl Echo for Handler {
         let payload = Bytes::copy_from_slice(cx.metadata().get_bytes(ORDER).unwrap());
         let order = Order::of(&EchoRequest { payload, ..EchoRequest::default() }).unwrap();
         let _running = self.0.held.clone();
-        self.0.begin(order);
+        self.0.begin(order, cx);
         // A task of its own goes on reading when the server has dropped the handler.
         let (done, result) = tokio::sync::oneshot::channel();
         self.1.spawn_task(move || async move { _ = done.send(typed::check(order, all, |it| it.payload).await) });
         result.await.unwrap().map(|()| EchoResponse::default())
     }
 
-    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+    async fn list(&self, cx: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
         clock::advance(TICK);
-        let order = Order::of(&request).inspect(|order| self.0.begin(*order)).unwrap_or_default();
+        let order = Order::of(&request).inspect(|order| self.0.begin(*order, cx)).unwrap_or_default();
         Ok(typed::messages(order, self.0.attachments(), |payload| EchoResponse { payload }))
     }
 }

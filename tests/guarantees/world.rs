@@ -16,7 +16,7 @@ use crate::clock;
 use crate::history::{FOR_EVER, Harm, SLACK};
 use crate::network::Network;
 use crate::script::{REGION, Script};
-use crate::service::{Handler, Refuser, Witness};
+use crate::service::{Handler, Refuser, Witness, index_of};
 use crate::settings::{Act, RelayAt, Settings};
 
 /// A timeout that only a fault lets a call reach.
@@ -145,6 +145,10 @@ impl World {
             let witness = self.witness.clone();
             server = server.authenticate(move |token| witness.check_token(token));
             server = server.reauthenticate(Duration::from_millis(300)).grace(Duration::from_millis(100));
+        }
+        // A relay calls with its own token, which it takes when a call arrives.
+        if settings.has_users && settings.relay.is_none() {
+            server = server.authenticate(|token| Ok(index_of(token)));
         }
         if settings.acts.contains(&Act::Intercept) {
             server = server.interceptor(Refuser(self.witness.clone()));

@@ -9,9 +9,10 @@ use testkit::{
     wait::eventually,
 };
 use tokio::sync::Semaphore;
-use ucrpc::raw::client::RawCaller;
+use ucrpc::ConnectionType::{Pooled, Shared};
+use ucrpc::raw::client::{Group, RawCaller};
 use ucrpc::transport::{Dispatchers, Placement};
-use ucrpc::{Bytes, CallContext, Channel, Code, Server, ServerBuilder, Status};
+use ucrpc::{Bytes, CallContext, Channel, Code, Server, ServerBuilder, ServerInterceptor, Status};
 
 use crate::bed::{Bed, Case, cases};
 
@@ -20,6 +21,8 @@ pub const CASES: &[Case] = cases![
     an_authenticator_that_cannot_decide_does_not_blame_the_client,
     every_call_with_a_wrong_token_gets_the_refusal,
     credentials_change_while_calls_run,
+    calls_that_wait_keep_their_credentials,
+    a_repeated_call_keeps_its_credentials_and_closes_no_connection,
     new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher,
 ];
 
@@ -128,7 +131,7 @@ fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {
 }
 
 fn credentials_change_while_calls_run(bed: &Bed) {
-    let server = bed.serve(server().authenticate(|token| Ok(Bytes::copy_from_slice(token))));
+    let server = bed.serve(by_token());
     let channel = bed.channel(&server).credentials("first").connect_lazy().unwrap();
     std::thread::scope(|scope| {
         let changing = scope.spawn(|| {
@@ -145,6 +148,77 @@ fn credentials_change_while_calls_run(bed: &Bed) {
     channel.set_credentials("e");
     assert_eq!(channel.transports().len(), 1, "the same credentials keep the connection");
     eventually("the old connections are closed", || server.connection_infos().len() == 1);
+}
+
+fn by_token() -> ServerBuilder {
+    server().authenticate(|token| Ok(Bytes::copy_from_slice(token)))
+}
+
+/// Starts calls of several users before it awaits any. The first have no token.
+fn check_users(caller: impl RawCaller, channel: &Channel) {
+    let (client, mut calls) = (EchoClient::new(caller), Vec::new());
+    for user in ["", "", "ada", "ada", "bob", "ada", "eve", "eve"] {
+        if !user.is_empty() {
+            channel.set_credentials(user);
+        }
+        let call = client.echo(EchoRequest::default()).into_future();
+        calls.push(async move { assert_eq!(call.await.unwrap().payload, user) });
+    }
+    calls.reverse();
+    channel.block_on(join_all(calls));
+}
+
+fn calls_that_wait_keep_their_credentials(bed: &Bed) {
+    let server = bed.serve(by_token());
+    for kind in [Shared(1), Shared(3), Pooled(1), Pooled(3)] {
+        let channel = bed.channel(&server).connections(kind).connect_lazy().unwrap();
+        check_users(channel.clone(), &channel);
+    }
+    let channel = bed.channel(&server).connect_lazy().unwrap();
+    check_users(Group::new([channel.clone()]), &channel);
+    let channel = bed.channel(&server).connect_lazy().unwrap();
+    check_users(channel.all(), &channel);
+}
+
+/// Refuses the next call once the flag is set.
+struct Refuser(Arc<AtomicBool>);
+
+impl ServerInterceptor for Refuser {
+    fn request(&self, _: &mut CallContext) -> Result<(), Status> {
+        if self.0.swap(false, SeqCst) { Err(Code::ELOGOFF.into()) } else { Ok(()) }
+    }
+}
+
+fn a_repeated_call_keeps_its_credentials_and_closes_no_connection(bed: &Bed) {
+    let refuses = Arc::new(AtomicBool::new(false));
+    let server = bed.serve(by_token().interceptor(Refuser(refuses.clone())));
+    for kind in [Shared(1), Shared(3), Pooled(3)] {
+        let channel = bed.channel(&server).connections(kind).credentials("ada").connect_lazy().unwrap();
+        channel.block_on(channel.connected()).unwrap();
+        let client = EchoClient::new(channel.clone());
+        refuses.store(true, SeqCst);
+        // Only a poll repeats it.
+        let late = client.echo(EchoRequest::default()).repeatable(true).into_future();
+        eventually("it is refused", || !refuses.load(SeqCst));
+
+        channel.set_credentials("bob");
+        // The refused call still has one connection of a pool.
+        let count = match kind {
+            Shared(count) => count,
+            _ => 2,
+        };
+        eventually("bob has every connection", || {
+            assert_eq!(who(&channel, 6), vec![Ok("bob".into()); 6]);
+            channel.transports().len() == count
+        });
+        let late = channel.block_on(late).unwrap();
+        assert_eq!((&late.payload[..], late.stats().retries), (&b"ada"[..], 1));
+        assert!(count == 1 || channel.transports().len() >= count);
+        assert_eq!(who(&channel, 6), vec![Ok("bob".into()); 6]);
+        eventually("no other connection stays", || server.connection_infos().len() == channel.transports().len());
+        drop((client, channel));
+        eventually("all close", || server.connection_infos().is_empty());
+    }
 }
 
 fn new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher(bed: &Bed) {

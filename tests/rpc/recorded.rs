@@ -3,9 +3,11 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use testkit::{
     echo::{EchoRequest, EchoResponse, EchoServer, echo_server::Echo},
     wait::eventually,
@@ -20,7 +22,7 @@ use ucrpc::raw::{
     wire::{Limits, MessageBuf, StreamSettings},
 };
 use ucrpc::transport::{Address, spawn_local};
-use ucrpc::{CallContext, Channel, Code, Relay, Server, Service, Status, Streaming};
+use ucrpc::{CallContext, Channel, Code, ConnectionType, Relay, Server, Service, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
 use crate::hostile::{connect, prpc, read_frame};
@@ -33,6 +35,7 @@ pub const CASES: &[Case] = cases![
     a_recorded_brpc_server_is_understood,
     an_auto_address_reaches_a_server_of_brpc_and_follows_it_to_ucrpc,
     a_new_token_does_not_wait_for_a_long_first_call_to_brpc,
+    the_question_for_brpc_does_not_choose_the_user_of_a_call,
     a_fallback_does_not_get_the_question_for_brpc,
     a_brpc_client_can_open_several_streams_with_one_call,
     a_brpc_client_learns_whether_a_list_is_complete,
@@ -285,6 +288,46 @@ fn a_new_token_does_not_wait_for_a_long_first_call_to_brpc(bed: &Bed) {
 
     assert_eq!(serve_as_brpc(&listener, 1), 1);
     assert_eq!(channel.block_on(second).unwrap().payload, "brpc");
+}
+
+/// Answers each request with the token of the first one, which is the only one that brpc looks at.
+fn answer_with_token(mut stream: TcpStream) {
+    let mut first = [0; 4];
+    while matches!(stream.peek(&mut first), Ok(1..4)) {}
+    let mut token = None;
+    while let Some(frame) = (first == *b"PRPC").then(|| read_frame(&mut stream)).flatten() {
+        let Ok(Step::Prpc(head)) = parse(&frame, &Limits::DEFAULT) else { panic!("no PRPC frame: {frame:?}") };
+        let token = token.get_or_insert_with(|| head.meta.authentication_data.unwrap_or_default().to_vec());
+        let response = Some(ResponseMeta::default());
+        let meta = RpcMeta { response, correlation_id: head.meta.correlation_id, ..RpcMeta::default() };
+        _ = stream.write_all(&prpc(&meta, &[&[0x0a, token.len() as u8], &token[..]].concat(), b""));
+    }
+}
+
+fn the_question_for_brpc_does_not_choose_the_user_of_a_call(bed: &Bed) {
+    const USERS: [&str; 4] = ["ada", "bob", "ada", "eve"];
+    for kind in [ConnectionType::Shared(1), ConnectionType::Shared(2)] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let at = listener.local_addr().unwrap();
+        let channel = bed.channel_to(&format!("auto://{at}").parse().unwrap()).connections(kind);
+        let channel = channel.connect_lazy().unwrap();
+        let calls = USERS.map(|user| {
+            channel.set_credentials(user);
+            call(&channel).into_future()
+        });
+
+        let is_over = Arc::new(AtomicBool::new(false));
+        let stops = is_over.clone();
+        let serving = std::thread::spawn(move || {
+            let streams = listener.incoming().flatten().take_while(|_| !stops.load(SeqCst));
+            streams.for_each(|stream| drop(std::thread::spawn(|| answer_with_token(stream))));
+        });
+        let answers = channel.block_on(join_all(calls));
+        assert_eq!(Vec::from_iter(answers.into_iter().map(|answer| answer.unwrap().payload.clone())), USERS);
+        is_over.store(true, SeqCst);
+        _ = TcpStream::connect(at);
+        serving.join().unwrap();
+    }
 }
 
 fn a_fallback_does_not_get_the_question_for_brpc(bed: &Bed) {

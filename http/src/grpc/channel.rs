@@ -83,7 +83,7 @@ impl GrpcChannel {
         Self::builder(address).connect().await
     }
 
-    /// Replaces the credentials of this channel and its clones, from the next call on.
+    /// Replaces the credentials of this channel and its clones, from the next call on. Calls that have started keep theirs.
     pub fn set_credentials(&self, token: impl Into<Bytes>) {
         *self.0.credentials.lock() = Some(token.into());
     }
@@ -111,11 +111,12 @@ impl GrpcChannel {
         if requests.is_none() {
             call.options.deadline = self.or_timeout(call.options.deadline);
         }
+        let token = self.0.credentials.lock().clone();
         GrpcCall(Box::pin(async move {
             let (deadline, stats) = (call.options.deadline, &mut watch.stats);
             let work = async {
                 passed?;
-                Exchange::open(&channel, call, requests, stats).await?.only(stats).await
+                Exchange::open(&channel, call, token, requests, stats).await?.only(stats).await
             };
             let result = channel.within(deadline, channel.0.link.wait(pin!(work))).await;
             (watch.respond(result), watch)
@@ -146,12 +147,13 @@ impl GrpcChannel {
         decode: fn(Bytes) -> Result<T, Status>,
     ) -> StreamingCall<(RawResponse, Streaming<T>)> {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
+        let token = self.0.credentials.lock().clone();
         Box::pin(async move {
             let (deadline, mut opened) = (call.options.deadline, None);
             let mut idle = call.options.idle_timeout.map(IdleTimer::new);
             let work = async {
                 passed?;
-                let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
+                let exchange = Exchange::open(&channel, call, token, requests, &mut watch.stats).await?;
                 Ok(opened.insert(exchange).response())
             };
             let result =

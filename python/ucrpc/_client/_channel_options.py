@@ -25,9 +25,7 @@ class ChannelOptions(TypedDict, total=False):
       `trust_network`. A function is called before each call, on the caller's thread, so it should return a cached
       token. A background thread also calls it each second while calls run or streams are open. When the token changes,
       later calls use new connections, and running ones outlive the former token if both prove the same identity.
-      A channel has one identity: calls that have not left take the newest token, so use a channel for each user.
-      When the token changes, the call waits up to a second while another thread calls the function too. If that fails
-      or gets a different token, the function depends on its caller, and the call raises `ValueError`.
+      A call keeps its token while it waits, so return the next one at least one timeout before the former expires.
 
     `metadata`: Sent with every call. A call's own entries replace those with the same key.
 

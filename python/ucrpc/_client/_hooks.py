@@ -3,14 +3,13 @@
 import dataclasses
 import time
 from collections.abc import Callable
-from typing import Self
+from typing import Any, Self
 
 from .. import _native
 from .._core import _metadata
 from .._payload._options import CallOptions
 from ._channel_options import ChannelOptions
 from ._interceptors import NO_INTERCEPTION, ClientCall, ClientInterceptor, Interception
-from ._renewal import check_independence
 
 # A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
 _NOTICEABLE = 0.001
@@ -46,10 +45,10 @@ class Hooks:
             raise TypeError(f"the function for credentials must return bytes, not {type(token).__name__}")
         return token
 
-    def renew(self, channel: _native.Channel) -> None:
-        if (token := self.credentials()) is not None and not channel.set_credentials(token, False):
-            check_independence(self.credentials, token)
-            channel.set_credentials(token, True)
+    def renew(self, channel: _native.Channel) -> bytes | None:
+        if (token := self.credentials()) is not None:
+            channel.set_credentials(token)
+        return token
 
     def begin(
         self,
@@ -64,10 +63,10 @@ class Hooks:
         The time for the token counts against the call's timeout. `default_timeout` covers only the opening of a stream,
         so it must not become that stream's own timeout unless it is used up.
         """
-        waited = 0.0
+        token, waited = None, 0.0
         if self.token is not None:
             start = time.monotonic()
-            self.renew(channel)
+            token = self.renew(channel)
             waited = time.monotonic() - start
         own = options.get("metadata")
         call = ClientCall(self.metadata | (_metadata.to_dict(own) if own else {}), options.get("timeout"))
@@ -76,4 +75,5 @@ class Hooks:
         if waited > _NOTICEABLE and (limit := default_timeout if timeout is None else timeout) is not None:
             is_kept = is_stream and timeout is None and waited < limit
             timeout = None if is_kept else max(limit - waited, 0.0)
-        return {**options, "metadata": call.metadata, "timeout": timeout}, interception
+        hooked: Any = {**options, "metadata": call.metadata, "timeout": timeout, "_token": token}
+        return hooked, interception

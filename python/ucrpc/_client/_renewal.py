@@ -4,8 +4,6 @@ A channel asks for its token before each call. A stream or a slow call may outli
 starts, so one thread of the process asks too.
 """
 
-import contextlib
-import contextvars
 import os
 import weakref
 from collections.abc import Callable
@@ -15,30 +13,6 @@ from .._core._threads import new_lock, start_thread
 
 # In seconds. A function must return its next token at least this long before the former one expires.
 PERIOD = 1.0
-
-
-def check_independence(ask: Callable[[], bytes | None], token: bytes) -> None:
-    """Raises `ValueError` if the function that has returned this new token gives each task or thread its own.
-
-    Calls that wait take the channel's newest token, so they would run as another user.
-    """
-    answers: list[object] = []
-
-    def ask_as_nobody() -> None:
-        try:
-            answers.append(contextvars.Context().run(ask))
-        except Exception as error:
-            answers.append(error)
-
-    # No thread can start during the exit. The function may also need a lock that this thread has.
-    with contextlib.suppress(RuntimeError):
-        start_thread("ucrpc-credentials", ask_as_nobody).join(PERIOD)
-    # A token that has just been renewed again differs too, but then also for this caller.
-    if answers and answers[0] != token and ask() == token:
-        raise ValueError(
-            "the function for credentials must give the same token on any thread, because a channel has one identity: "
-            "make a channel for each user"
-        ) from (answers[0] if isinstance(answers[0], Exception) else None)
 
 
 class _Renewer:

@@ -103,7 +103,8 @@ class CallOptions(StreamOptions, total=False):
 
 def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:
     if not options.keys() <= known:
-        raise TypeError(f"unknown option {min(options.keys() - known)!r}: there are {', '.join(sorted(known))}")
+        names = ", ".join(sorted(known - _TOKEN))
+        raise TypeError(f"unknown option {min(options.keys() - known)!r}: there are {names}")
 
 
 def check_types(settings: Any, options: Mapping[str, object]) -> None:
@@ -214,8 +215,10 @@ class Prepared:
         return not trailer or self.targets[-1].tobytes() == trailer
 
 
-CALL_OPTIONS = CallOptions.__optional_keys__
-STREAM_OPTIONS = StreamOptions.__optional_keys__
+# A channel's hooks add this, because another thread may replace the channel's token before the call starts.
+_TOKEN = frozenset({"_token"})
+CALL_OPTIONS = CallOptions.__optional_keys__ | _TOKEN
+STREAM_OPTIONS = StreamOptions.__optional_keys__ | _TOKEN
 # A bound function has no such options, because its arguments are what it sends.
 PAYLOAD_OPTIONS = frozenset({"attachment", "send"})
 # The native module takes a dictionary with only these options in place of a `Prepared`.

@@ -11,6 +11,7 @@ use ucrpc_transport::{__private::free_list::FreeList, Address, RecvBuf};
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};
 use crate::Status;
+use crate::client::credentials::Credentials;
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings, UserFields};
 
@@ -60,6 +61,8 @@ pub struct RareOptions {
     /// Attempts in total, instead of the channel's number.
     pub max_attempts: Option<u32>,
     pub(crate) routing: RoutingHint,
+    /// Those that the channel had when the call began, if it reaches the channel later.
+    pub(crate) credentials: Option<Credentials>,
     /// Takes the place of `receive_into`.
     pub(crate) receive_into_list: Option<SharedList>,
     /// Travels through tower's layers with the call of a streaming method: see `layer/opener.rs`, which knows its type.
@@ -127,6 +130,7 @@ impl CallOptions {
             idle_timeout: _,
             max_attempts: _,
             routing: _,
+            credentials: _,
             receive_into_list: _,
             opener: _,
         } = extras
@@ -152,6 +156,7 @@ impl CallOptions {
                 request_id: self.request_id.clone(),
                 stream: self.stream.clone(),
                 routing: self.routing.clone(),
+                credentials: self.credentials.clone(),
                 receive_into: None,
                 receive_into_list: None,
                 opener: self.opener.clone(),
@@ -210,6 +215,7 @@ impl StaticDefault for RareOptions {
             idle_timeout: None,
             max_attempts: None,
             routing: RoutingHint { among: Among::All, code: None, server: None },
+            credentials: None,
             receive_into_list: None,
             opener: None,
         };
@@ -238,11 +244,12 @@ impl StaticDefault for RareOptions {
             idle_timeout,
             max_attempts,
             routing,
+            credentials,
             receive_into_list,
             opener,
         } = self;
         metadata.clear();
-        (*opener, *idle_timeout) = (None, None);
+        (*opener, *idle_timeout, *credentials) = (None, None, None);
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
         (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();

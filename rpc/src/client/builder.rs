@@ -421,8 +421,8 @@ impl ChannelBuilder {
     /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.
     ///
     /// Beyond loopback, calls with credentials fail unless the channel has TLS or [trusts the network](Self::trust_network).
-    pub fn credentials(mut self, credentials: impl Into<Bytes>) -> Self {
-        self.settings.credentials = Some(credentials.into()).into();
+    pub fn credentials(self, credentials: impl Into<Bytes>) -> Self {
+        self.settings.credentials.set(credentials.into());
         self
     }
 

@@ -9,6 +9,7 @@ use ucrpc_transport::{__private::gate::Change, ConnectionInfo};
 
 use super::call::{RawCall, RawCaller};
 use super::channel_call::ChannelCall;
+use super::credentials::Credentials;
 use super::inner::ChannelInner;
 use super::stats::ChannelStats;
 use crate::call::Response;
@@ -92,17 +93,22 @@ impl Channel {
     /// Replaces the credentials of this channel and its clones, for example before a token expires.
     ///
     /// Later calls use new connections, while running calls and open streams stay on the old ones. Nothing happens if the credentials
-    /// are the same as before. A call that has not left yet also takes the new ones, so make another channel for another identity.
+    /// are the same as before.
+    ///
+    /// A call keeps the credentials of its start, also while it waits for a connection and when it is repeated. It fails with
+    /// [`ERPCAUTH`](crate::Code::ERPCAUTH) if they expire before it has a connection, so renew them at least one timeout ahead.
     ///
     /// A server of ucrpc lets those calls and streams outlive their former credentials, if its authenticator returns
     /// [the same identity](crate::server::ServerBuilder::reauthenticate) for the new ones. They must reach it before the former expire.
     pub fn set_credentials(&self, credentials: impl Into<Bytes>) {
-        let new = credentials.into();
-        let old = self.inner.credentials.lock().replace(new.clone());
-        if old != Some(new) {
-            self.inner.conns().iter().for_each(|conn| conn.dismiss(Change::Credentials));
-            self.inner.closing().inspect(|conn| conn.dismiss(Change::Credentials));
-            self.inner.renew(|| self.inner.credentials());
+        let inner = &self.inner;
+        if inner.credentials.set(credentials.into()) {
+            let newest = inner.credentials.get();
+            let conns = inner.conns().into_iter().chain(inner.closing());
+            conns
+                .filter(|conn| conn.calls().has_other_than(&newest))
+                .for_each(|conn| conn.dismiss(Change::Credentials));
+            inner.renew(&inner.all_conns.busy(), || inner.credentials.get());
         }
     }
 
@@ -115,8 +121,9 @@ impl Channel {
     /// Shows new credentials to the servers of running calls and open streams. Later calls keep the channel's own, so a thread in the
     /// background can do this without changing the identity of a call that another thread is about to start.
     #[doc(hidden)]
-    pub fn renew_running_calls(&self, credentials: &Bytes) {
-        self.inner.renew(|| Some(credentials.clone()));
+    pub fn renew_running_calls(&self, token: Bytes) {
+        let credentials = Credentials::new(token);
+        self.inner.renew(&self.inner.all_conns.busy(), || credentials.clone());
     }
 
     /// The channel's counters.

@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use ucrpc_transport::__private::outage::{ClientRules, Role};
 use ucrpc_transport::__private::{has_own_keepalive, peer, requires_rdma};
-use ucrpc_transport::{__private::Mutex, Address, Connection, ConnectionConfig};
 use ucrpc_transport::{__private::check_secrecy, Sender};
+use ucrpc_transport::{Address, Connection, ConnectionConfig};
 
 use super::attempts::Starts;
 use super::balance::EndpointSet;
 use super::connection::Conn;
+use super::credentials::{Credentials, Newest};
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::renewal::AllConns;
@@ -87,8 +87,7 @@ pub(super) struct Settings {
     pub(super) retry: RetryPolicy,
     /// When to hedge calls that may run twice.
     pub(super) hedge: Option<Duration>,
-    /// They may change while the channel lives. Only the first requests of a connection look at them.
-    pub(super) credentials: Mutex<Option<Bytes>>,
+    pub(super) credentials: Newest,
     /// The connections that may need new credentials.
     pub(super) all_conns: AllConns,
     /// Credentials may travel without TLS.
@@ -113,10 +112,6 @@ impl Deref for ChannelInner {
 }
 
 impl ChannelInner {
-    pub(super) fn credentials(&self) -> Option<Bytes> {
-        self.credentials.lock().clone()
-    }
-
     /// Returns true if the channel has one address and one connection, and so keeps the order of its calls.
     pub(super) fn has_one_connection(&self) -> bool {
         self.subchannels.all.len() == 1
@@ -169,7 +164,6 @@ impl ChannelInner {
             receive_buffers: buffers,
             counters: self.counters.clone(),
         });
-        conn.calls().renewal.credentials = self.credentials();
         self.all_conns.add(&conn);
         if !conn.is_only {
             conn.calls().gate.open();
@@ -259,9 +253,9 @@ impl ChannelInner {
         self.timeout.map(|after| self.paused_timer(after))
     }
 
-    /// The credentials for a request on this connection. Fails if strangers could read them there.
-    pub(super) fn credentials_for(&self, connection: &Sender) -> Result<Option<Bytes>, Status> {
-        self.credentials().map(|credentials| self.check_secrecy(connection).map(|()| credentials)).transpose()
+    /// The token for a request on this connection. Fails if strangers could read it there.
+    pub(super) fn token_for<'a>(&self, of: &'a Credentials, connection: &Sender) -> Result<Option<&'a [u8]>, Status> {
+        of.token().map(|token| self.check_secrecy(connection).map(|()| token)).transpose()
     }
 
     /// Fails if strangers could read credentials on this connection.
@@ -270,10 +264,9 @@ impl ChannelInner {
         info.map_or(Ok(()), check_secrecy).map_err(|error| Status::from(error).unstarted(true))
     }
 
-    /// Shows the `newest` credentials to the servers of all running calls and open streams.
-    pub(super) fn renew(&self, newest: impl Fn() -> Option<Bytes>) {
-        let busy = self.all_conns.busy();
-        busy.iter().filter(|conn| self.check_secrecy(&conn.sender).is_ok()).for_each(|conn| conn.renew(&newest));
+    /// Shows the `newest` credentials to the servers of these connections.
+    pub(super) fn renew(&self, conns: &[Arc<Conn>], newest: impl Fn() -> Credentials) {
+        conns.iter().filter(|conn| self.check_secrecy(&conn.sender).is_ok()).for_each(|conn| conn.renew(&newest));
     }
 
     /// The open connections to all servers.

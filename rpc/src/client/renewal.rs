@@ -7,10 +7,10 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use bytes::Bytes;
 use ucrpc_transport::__private::Mutex;
 
 use super::connection::Conn;
+use super::credentials::Credentials;
 use super::gate::FENCE;
 use super::send_queue::Lane;
 use super::table::Renewal;
@@ -46,10 +46,10 @@ impl AllConns {
 impl Conn {
     /// Shows credentials to the server, unless it has them. `newest` runs under the table's lock, so that the last of several threads
     /// leaves the newest credentials there.
-    pub(super) fn renew(&self, newest: impl Fn() -> Option<Bytes>) {
+    pub(super) fn renew(&self, newest: impl Fn() -> Credentials) {
         let mut calls = self.calls();
         let credentials = newest();
-        if credentials != calls.renewal.credentials {
+        if credentials.token().is_some() && credentials != calls.renewal.credentials {
             calls.renewal = Renewal { credentials, is_due: true };
         }
         drop(calls);
@@ -62,7 +62,7 @@ impl Conn {
         if !self.is_ucrpc.load(Ordering::Relaxed) || !std::mem::take(&mut calls.renewal.is_due) {
             return;
         }
-        let authentication_data = calls.renewal.credentials.as_deref();
+        let authentication_data = calls.renewal.credentials.token();
         let meta = RpcMeta { signal: Signal::Renew, authentication_data, ..RpcMeta::default() };
         // Credentials above the limits fail each new call, which tells the program.
         let Ok(head) = MessageBuf::with_capacity(0, 0).into_head(&meta, 0, &self.limits) else { return };

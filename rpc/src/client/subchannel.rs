@@ -14,6 +14,7 @@
 
 mod connect;
 mod current;
+mod detour;
 mod reconnect;
 mod takeover;
 #[cfg(test)]
@@ -21,7 +22,7 @@ mod tests;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,7 @@ use crossbeam_utils::CachePadded;
 use ucrpc_transport::__private::{Retry, gate::Change, route};
 use ucrpc_transport::{__private::Mutex, Address, Dispatcher, Observer, Transport};
 
+pub(super) use self::detour::Detour;
 use self::reconnect::Reconnect;
 use super::balance::choice::Outcome;
 use super::balance::endpoint::Endpoint;
@@ -143,6 +145,8 @@ struct Core {
     current: Option<Arc<Conn>>,
     /// During an upgrade, the streams with lower numbers in the channel's queue do not wait for it.
     first_waiting_stream: u64,
+    /// A call has needed other credentials than the last connection had, so the dialler must not choose those of the next one.
+    has_foreign_call: bool,
 }
 
 impl Core {
@@ -172,6 +176,9 @@ pub(crate) struct Subchannel {
     /// In a cluster, it has carried a stream.
     pub(crate) has_streamed: AtomicBool,
     pub(in crate::client) side_pause: SidePause,
+    detours: Mutex<Vec<Weak<Detour>>>,
+    /// It belongs to a [`Detour`], and takes none of the channel's other calls.
+    is_detour: bool,
 }
 
 /// A subchannel at one moment.
@@ -218,6 +225,7 @@ impl Subchannel {
             opening: None,
             current: None,
             first_waiting_stream: 0,
+            has_foreign_call: false,
         };
         Arc::new(Self {
             name: endpoint.address.to_string().into(),
@@ -230,6 +238,8 @@ impl Subchannel {
             membership,
             has_streamed: AtomicBool::new(false),
             side_pause: SidePause::default(),
+            detours: Mutex::default(),
+            is_detour: false,
         })
     }
 
@@ -475,6 +485,11 @@ impl Subchannel {
         {
             core.left_on = Some(conn.dispatcher.clone());
         }
+    }
+
+    /// A call could not take the connection because of its credentials.
+    pub(crate) fn note_foreign_call(&self) {
+        self.lock().has_foreign_call = true;
     }
 
     /// What the next handshake should know of earlier connections.

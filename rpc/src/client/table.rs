@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use ucrpc_transport::__private::{gate::Gate, outage::ClientRules};
 
+use super::credentials::Credentials;
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
 use super::send_queue::SendQueue;
@@ -71,6 +71,8 @@ pub(super) struct CallTable {
     ended: bool,
     /// Attempts enter only while it is open.
     pub(super) gate: Gate,
+    /// Those of the first request. Only attempts that have the same can enter.
+    credentials: Option<Credentials>,
     /// How long the first request asks the server to wait through an outage, until that request has left.
     pub(super) first_terms: Option<Duration>,
     /// From then on, an attempt first checks that the server has not closed the connection.
@@ -93,7 +95,7 @@ pub(super) struct CallTable {
 /// The newest credentials that a connection knows of.
 #[derive(Default)]
 pub(super) struct Renewal {
-    pub(super) credentials: Option<Bytes>,
+    pub(super) credentials: Credentials,
     /// They have yet to join the send queue, because the server is not known to be ucrpc.
     pub(super) is_due: bool,
 }
@@ -125,6 +127,8 @@ impl Entered {
 /// Why an attempt cannot enter.
 pub(super) enum Refusal {
     Ended,
+    /// The connection has other credentials.
+    Foreign,
     /// The table has [`MAX_CALLS`] attempts.
     Full,
 }
@@ -146,9 +150,17 @@ pub(super) enum Rearmed {
 
 impl CallTable {
     #[inline(always)]
-    pub(super) fn enter(&mut self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Entered, Refusal> {
+    pub(super) fn enter(
+        &mut self,
+        mailbox: MailSender,
+        credentials: &Credentials,
+        wake_at: Option<Instant>,
+    ) -> Result<Entered, Refusal> {
         if self.ended || !self.gate.is_open() {
             return Err(Refusal::Ended);
+        }
+        if self.credentials.as_ref() != Some(credentials) && !self.adopt(credentials) {
+            return Err(Refusal::Foreign);
         }
         let place = self.first_free;
         if place == self.slots.len() {
@@ -171,6 +183,21 @@ impl CallTable {
         let has_company = self.round > 2;
         let must_queue = self.queue.holds_up_requests() || self.outage.is_holding() || self.first_terms.is_some();
         Ok(Entered { id, waiting: self.waiting, has_company, is_from_queue: false, must_queue, rearm })
+    }
+
+    /// Notes the credentials of the connection's first request. Returns false if there has been one before.
+    #[cold]
+    pub(super) fn adopt(&mut self, credentials: &Credentials) -> bool {
+        let is_first = self.credentials.is_none();
+        if is_first {
+            self.credentials = Some(credentials.clone());
+            self.renewal = Renewal { credentials: credentials.clone(), is_due: false };
+        }
+        is_first
+    }
+
+    pub(super) fn has_other_than(&self, credentials: &Credentials) -> bool {
+        self.credentials.as_ref().is_some_and(|own| own != credentials)
     }
 
     /// Lets the ids begin again, unless the send queue has requests, whose order is that of their ids. After twice
@@ -322,7 +349,7 @@ mod tests {
 
     fn enter(table: &mut CallTable) -> Option<i64> {
         table.gate.open();
-        table.enter(Mailbox::default().open().0, None).ok().map(|entered| entered.id)
+        table.enter(Mailbox::default().open().0, &Credentials::default(), None).ok().map(|entered| entered.id)
     }
 
     #[test]

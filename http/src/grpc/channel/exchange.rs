@@ -49,6 +49,8 @@ struct Call {
     channel: GrpcChannel,
     method: MethodName,
     options: CallOptions,
+    /// The channel's credentials at the start of the call.
+    token: Option<Bytes>,
 }
 
 /// An attempt on a connection. `R` is what it waits for: first a stream, and then the server's headers.
@@ -75,12 +77,12 @@ impl Call {
         stats: &mut CallStats,
         on_stream: &impl OnStream<T>,
     ) -> Result<Submitted<T>, Status> {
-        let Self { channel, method, options } = self;
+        let Self { channel, method, options, token } = self;
         loop {
             let open = channel.within(channel.or_timeout(options.deadline), channel.0.link.open()).await?;
             let Open { mut requests, backlog, inflows, traffic, exposure, protocol } = open;
             (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
-            let mut head = request::head(&channel.0, method, options, exposure)?;
+            let mut head = request::head(&channel.0, method, options, token.as_deref(), exposure)?;
             let deadline = options.deadline;
             let on_stream = on_stream.clone();
             let submission = backlog.submit(move |permit| {
@@ -207,11 +209,12 @@ impl Exchange {
     pub(super) async fn open(
         channel: &GrpcChannel,
         RawCall { method, message, options }: RawCall,
+        token: Option<Bytes>,
         requests: Option<RawRequests>,
         stats: &mut CallStats,
     ) -> Result<Self, Status> {
         let (is_gzip, max_message) = (request::check(&options)?, channel.0.max_message);
-        let call = Call { channel: channel.clone(), method, options };
+        let call = Call { channel: channel.clone(), method, options, token };
         let mut exchange = Self {
             state: State::Ended(0),
             metadata: Arc::default(),

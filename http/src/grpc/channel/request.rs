@@ -38,6 +38,7 @@ pub(super) fn head(
     channel: &Inner,
     name: &MethodName,
     options: &CallOptions,
+    token: Option<&[u8]>,
     exposure: Option<Status>,
 ) -> Result<Request<()>, Status> {
     let invalid = |what| Status::invalid_argument(format!("the {what} has characters that no header may have"));
@@ -57,9 +58,9 @@ pub(super) fn head(
         headers::write_metadata(&options.metadata, all).map_err(Status::invalid_argument)?;
         keys::warn_of_odd(all);
     }
-    if let Some(token) = &*channel.credentials.lock() {
+    if let Some(token) = token {
         exposure.filter(|_| !channel.trusts_network).map_or(Ok(()), Err)?;
-        let mut value = text("token", &[b"Bearer ", &token[..]].concat())?;
+        let mut value = text("token", &[b"Bearer ", token].concat())?;
         value.set_sensitive(true);
         all.insert(header::AUTHORIZATION, value);
     }

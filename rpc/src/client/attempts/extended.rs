@@ -1,5 +1,6 @@
 //! The state that a call needs only if it waits for a connection, is retried or hedged, or opens a stream.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
@@ -8,6 +9,7 @@ use crate::call::Decoded;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::ending::CallEnd;
 use crate::client::idle_timer::IdleTimer;
+use crate::client::subchannel::Detour;
 use crate::client::subchannels::Search;
 use crate::client::yielding::YieldOnce;
 use crate::mux::Owner;
@@ -40,6 +42,8 @@ pub(super) struct Extended {
     /// It may wait in the channel's queue, and has to leave that at its end.
     pub(super) is_queued: bool,
     pub(super) search: Search,
+    /// Takes the place of the channel's connections for the next attempt.
+    pub(super) detour: Option<Arc<Detour>>,
     /// When to stop waiting for the response. The deadline in the options of a stream may be later, and covers all of it.
     pub(super) deadline: Deadline,
     pub(super) opens: Option<Opens>,

@@ -1,5 +1,6 @@
 //! Chooses among whole channels, by the rule by which a channel chooses among servers.
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +13,7 @@ use super::choice::{Candidate, Choice, Load, Outcome, TICK};
 use super::health::outcome_of;
 use super::parallel::CombinedCall;
 use crate::call::RawResponse;
+use crate::client::credentials::Credentials;
 use crate::client::{Channel, RawCall, RawCaller, park_on};
 use crate::{Code, Deadline, Origin, Status};
 
@@ -60,7 +62,12 @@ impl Group {
         Self(Arc::new(Channels { choice, created: Instant::now(), tick: AtomicU64::new(0) }))
     }
 
-    async fn run(self, mut original: RawCall) -> Result<RawResponse, Status> {
+    /// `credentials` has those of each channel at the start of the call.
+    async fn run(
+        self,
+        mut original: RawCall,
+        credentials: BTreeMap<usize, Credentials>,
+    ) -> Result<RawResponse, Status> {
         let Channels { choice, created, tick } = &*self.0;
         let mut started = Instant::now();
         let current = ((started - *created).as_nanos() / TICK.as_nanos()) as u64;
@@ -76,6 +83,7 @@ impl Group {
             let Candidate { server: (id, channel), load, .. } =
                 self.ready(better, &tried, original.options.deadline).await;
             let mut call = original.duplicate();
+            call.options.credentials = Some(credentials[id].clone());
             if let Some(memory) = original.options.take_response_memory() {
                 call.options.set_response_memory(memory);
             }
@@ -139,7 +147,9 @@ impl RawCaller for Group {
     type Future = CombinedCall;
 
     fn call(&self, call: RawCall) -> CombinedCall {
-        Box::pin(self.clone().run(call))
+        let channels = self.0.choice.all().iter().map(|one| &one.server);
+        let credentials = channels.map(|(id, channel)| (*id, channel.inner.credentials.get())).collect();
+        Box::pin(self.clone().run(call, credentials))
     }
 
     /// # Panics

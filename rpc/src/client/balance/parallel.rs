@@ -176,6 +176,12 @@ impl Parallel {
         (missing < self.fail_limit.min(MAX_SERVERS)).then_some(of)
     }
 
+    /// The parts start later, and not all at once.
+    fn with_credentials(&self, mut call: RawCall) -> RawCall {
+        call.options.credentials = Some(self.channel.inner.credentials.get());
+        call
+    }
+
     async fn run(&self, mut original: RawCall, fail_limit: Option<usize>) -> Result<(Vec<Part>, Results), Status> {
         original.options.deadline = self.channel.inner.limit(original.options.deadline, Instant::now());
         let mut parts = self.parts_until(original.options.deadline).await?;
@@ -236,7 +242,7 @@ impl RawCaller for Parallel {
     type Future = MergedCall;
 
     fn call(&self, call: RawCall) -> MergedCall {
-        let this = self.clone();
+        let (this, call) = (self.clone(), self.with_credentials(call));
         let parts = async move { Ok(this.run(call, Some(this.fail_limit)).await?.1.into_iter().flatten().collect()) };
         MergedCall { parts: Box::pin(parts), started: Instant::now(), keeps_last: self.keeps_last }
     }
@@ -262,7 +268,7 @@ impl<Req: Message, Resp: Message + Default> Call<Parallel, Req, Resp> {
     /// As [`Parallel::parts`].
     pub async fn each(self) -> Result<Vec<(Part, Result<Response<Resp>, Status>)>, Status> {
         let (parallel, call) = self.into_raw()?;
-        let (parts, results) = parallel.run(call, None).await?;
+        let (parts, results) = parallel.run(parallel.with_credentials(call), None).await?;
         let decode = |mut raw: RawResponse| {
             Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
         };

@@ -22,6 +22,7 @@ use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason
 use super::{Connector, Core, Redial, State, Subchannel, Upgrade};
 use crate::alarm::Alarm;
 use crate::client::connection::Conn;
+use crate::client::credentials::Credentials;
 use crate::client::inner::ChannelInner;
 use crate::client::plain;
 use crate::client::reader::Reader;
@@ -53,7 +54,7 @@ impl Connector for Arc<ChannelInner> {
             Some(dispatcher) => dispatcher.connect(address, config),
             None => self.place.connect(address, config),
         };
-        self.start_dialler(subchannel, Dial { connection: connecting.into_connection(), buffers }, tcp_first);
+        self.start_dialler(subchannel, Dial::new(connecting.into_connection(), buffers), tcp_first);
     }
 
     fn waits_for_ready(&self) -> bool {
@@ -94,8 +95,16 @@ impl ChannelInner {
 
 /// A connection that calls do not use yet.
 pub(super) struct Dial {
-    pub(super) connection: Connection,
-    pub(super) buffers: Arc<ReceiveBuffers>,
+    connection: Connection,
+    buffers: Arc<ReceiveBuffers>,
+    /// Set if the dialler has sent a request.
+    credentials: Option<Credentials>,
+}
+
+impl Dial {
+    pub(super) fn new(connection: Connection, buffers: Arc<ReceiveBuffers>) -> Self {
+        Self { connection, buffers, credentials: None }
+    }
 }
 
 /// One that has opened.
@@ -196,6 +205,7 @@ impl Dialler {
 
     fn start_reader(&self, Opened { dial, route }: Opened) -> Option<(Arc<Conn>, Route)> {
         let conn = self.inner.upgrade()?.new_conn(&self.subchannel, &dial.connection, dial.buffers, route.is_interim);
+        dial.credentials.inspect(|credentials| _ = conn.calls().adopt(credentials));
         Reader::spawn(conn.clone(), dial.connection);
         Some((conn, route))
     }
@@ -303,7 +313,7 @@ impl Dialler {
 
     fn dial(&self, address: &Address, tcp_first: bool) -> Option<Dial> {
         let (config, buffers) = self.inner.upgrade()?.new_config(&self.subchannel, tcp_first);
-        Some(Dial { connection: self.dispatcher.connect(address, config).into_connection(), buffers })
+        Some(Dial::new(self.dispatcher.connect(address, config).into_connection(), buffers))
     }
 
     /// Waits for the result of an attempt to connect, and counts it.
@@ -333,14 +343,21 @@ impl Dialler {
         let limits = inner.map(|inner| inner.limits)?;
         let mut plain = self.dial(&Address::Tcp(at.clone()), false)?;
         plain.connection.opened().await.ok()?;
-        let credentials = match self.inner.upgrade()?.credentials_for(&plain.connection.sender()) {
-            Ok(credentials) => credentials,
+        let credentials = self.inner.upgrade()?.credentials.get();
+        let token = match self.inner.upgrade()?.token_for(&credentials, &plain.connection.sender()) {
+            Ok(token) => token,
             Err(status) => return Some(Err(status)),
         };
-        let is_ucrpc = plain::ask(&mut plain.connection, credentials.as_deref(), &limits).await?;
+        let is_ucrpc = plain::ask(&mut plain.connection, token, &limits).await?;
+        plain.credentials = Some(credentials);
+
+        let has_foreign_call = std::mem::take(&mut self.subchannel.lock().has_foreign_call);
+        if is_ucrpc.is_ok() && (has_foreign_call || self.subchannel.is_detour) {
+            plain = self.dial(&Address::Tcp(at.clone()), false)?;
+            plain.connection.opened().await.ok()?;
+        }
         *dial = plain;
-        // `set_credentials` does not see this connection yet.
-        (self.inner.upgrade()?.credentials() == credentials).then_some(is_ucrpc)
+        Some(is_ucrpc)
     }
 
     /// Makes the subchannel ready with `conn`. The calls that have waited are sent by its reader if the channel has one connection,
@@ -358,7 +375,9 @@ impl Dialler {
         if conn.is_only && !conn.takes_calls() {
             subchannel.dial_for_queue(conn);
         } else if subchannel.membership.is_none() && !conn.is_only {
-            subchannel.queue.send(&|for_stream, _| subchannel.pick(for_stream && self.faster.is_none()));
+            // The calls of a detour pick its connection themselves.
+            let pick = |for_stream| subchannel.pick(for_stream && self.faster.is_none());
+            subchannel.queue.send(&|for_stream, _| (!subchannel.is_detour).then(|| pick(for_stream))?);
         }
         self.current = Some(conn.clone());
         Some(())

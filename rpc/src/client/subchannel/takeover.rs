@@ -76,7 +76,7 @@ async fn search(channel: Weak<ChannelInner>, conn: Arc<Conn>, changes: u32) -> O
         if is_other(&connection) && peer(&conn.sender).cause().is_none() && give_way(&conn) {
             let address = &subchannel.endpoint.address;
             log!(info, %address, "the server is silent, and another process answers there: new calls go to that one");
-            channel.upgrade()?.start_dialler(&subchannel, Dial { connection, buffers }, true);
+            channel.upgrade()?.start_dialler(&subchannel, Dial::new(connection, buffers), true);
             return Some(());
         }
         drop((conn, connection));

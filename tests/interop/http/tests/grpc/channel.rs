@@ -193,6 +193,10 @@ async fn each_call_has_its_own_credentials() {
         assert_eq!(client.ask(text("identity")).await.map(|got| got.message).map_err(|status| status.code()), expected);
     }
     assert_eq!((server.stats().started, server.connection_infos().len()), (2, 1));
+
+    let started = client.ask(text("identity")).into_future();
+    client.caller().set_credentials("of ada");
+    assert_eq!(started.await.unwrap().message, text("bob"));
     drop(client);
     PATIENTLY.until("the connection closes", || server.connection_infos().is_empty()).await;
 }
