@@ -51,6 +51,8 @@ def _simulate():
     module.device_count = lambda: 2
     module.current_device = torch.accelerator.current_device_index
     torch._register_device_module("sim", module)
+    # This makes torch start the backend, as the first use of CUDA does. Until then, `is_pinned` is always false.
+    torch.empty(1).pin_memory()
     return library
 
 

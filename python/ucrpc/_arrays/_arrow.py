@@ -95,7 +95,7 @@ def _write(value: Any, message: bytes) -> Any:
 def _wait_if_pinned(batches: list[Any]) -> None:
     """A column may be a view of pinned memory that a GPU has yet to fill."""
     buffers = (it for batch in batches for column in batch.columns for it in column.buffers())
-    if any(it is not None and it.size > 0 and _device.is_pinned(it.address) for it in buffers):
+    if any(it is not None and _device.is_pinned(it.address, it.address + it.size) for it in buffers):
         _device.synchronize(_device.current_streams())
 
 

@@ -6,6 +6,8 @@ import types
 from collections.abc import Iterable
 from typing import Any, Self
 
+from numpy.lib.array_utils import byte_bounds
+
 from .. import _native
 from . import _dlpack, _dtypes
 from ._dtypes import Array
@@ -81,16 +83,17 @@ def inherit_streams(streams: list[Any], index: int) -> None:
     inherit(index)
 
 
-def is_pinned(address: int) -> bool:
-    """Asks the driver, so the way in which the program has got this memory does not matter.
+def is_pinned(start: int, stop: int) -> bool:
+    """Asks the driver about both ends of these addresses, so the way in which they were pinned does not matter.
 
     Without `started_devices`, that would make a context on GPU 0.
     """
-    return bool(torch().frombuffer(ctypes.c_char.from_address(address), dtype=torch().uint8).is_pinned())
+    ends = map(ctypes.c_char.from_address, (start, stop - 1))
+    return start < stop and any(torch().frombuffer(it, dtype=torch().uint8).is_pinned() for it in ends)
 
 
 def _is_pinned(array: Array) -> bool:
-    return array.size > 0 and is_pinned(array.__array_interface__["data"][0])
+    return array.size > 0 and is_pinned(*byte_bounds(array))
 
 
 def streams_that_may_fill(array: Array) -> list[Any]:
