@@ -9,7 +9,6 @@ use ucrpc::{
         __private::{files::FILE_KEY, in_trace_of},
         call::{Inherited, MethodName, RawMessage, RawResponse},
         client::Call,
-        wire::StreamKind,
     },
 };
 
@@ -184,10 +183,9 @@ impl<Req, Resp> Prepared<Req, Resp> {
         Ok(self)
     }
 
-    /// With `is_both`, the call says that both sides stream, even if its request is one message.
-    pub(crate) fn streaming_both(mut self, is_both: bool) -> Self {
-        if is_both {
-            self.call = self.call.stream_kind(StreamKind::Both);
+    pub(crate) fn in_pieces(mut self, in_pieces: bool) -> Self {
+        if in_pieces {
+            self.call = self.call.in_pieces();
         }
         self
     }

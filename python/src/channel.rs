@@ -1,10 +1,6 @@
 //! A channel, and the four kinds of calls.
 
-use std::{
-    pin::pin,
-    sync::Arc,
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
 use ucrpc::transport::__private::Locator;
@@ -213,21 +209,20 @@ impl Channel {
         })
     }
 
-    /// A call that gets a stream. The request is `bytes` or a `Receiver`. With `is_both`, `bytes` may go to a method in which both
-    /// sides stream.
-    #[pyo3(signature = (name, request, options, parent, is_both = false))]
+    /// A call that gets a stream. The request is `bytes` or a `Receiver`.
+    #[pyo3(signature = (name, request, options, parent, in_pieces = false))]
     fn open(
         &self,
         name: &str,
         request: &Bound<'_, PyAny>,
         options: Option<&Bound<'_, PyAny>>,
         parent: Option<&Request>,
-        is_both: bool,
+        in_pieces: bool,
     ) -> PyResult<Op> {
         type Many = Streaming<Item>;
         let options = Given::read(options)?;
-        // A chunked transfer sets `is_both`. Its caller waits for one result, however long the handler works.
-        let idle_timeout = if is_both { Some(Duration::MAX) } else { options.plain.idle_timeout };
+        // The caller of a call in pieces waits for one result, however long the handler works.
+        let idle_timeout = if in_pieces { Some(Duration::MAX) } else { options.plain.idle_timeout };
         let watch = self.scope.watch();
         let split =
             |messages: Many| (messages.response().cloned().unwrap_or_default(), Receiver::watched(messages, watch));
@@ -235,11 +230,12 @@ impl Channel {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
                 let call = self.prepare::<_, Many>(name, message, options, parent)?;
-                call.streaming_both(is_both).idle_timeout(idle_timeout).into_op(self.scope.watch(), split)
+                call.in_pieces(in_pieces).idle_timeout(idle_timeout).into_op(self.scope.watch(), split)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
                 self.prepare::<_, Many>(name, messages, options, parent)?
+                    .in_pieces(in_pieces)
                     .idle_timeout(idle_timeout)
                     .into_op(self.scope.watch(), split)
             }

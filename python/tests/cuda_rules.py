@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import torch
@@ -80,11 +81,11 @@ def test_sends_behind_a_kernel_keep_no_core_busy(size):
 
 def test_receives_behind_a_kernel_share_one_core_and_two_waits(size):
     targets = [full(0) for _ in range(12)]
-    with serving("tcp", "workers") as (engine, channel, remote):
+    with serving("tcp", "workers") as (engine, channel, remote), ThreadPoolExecutor(len(targets)) as pool:
         engine.state = {"w": torch.ones(N)}
         before = counts.device_waits
         with long_kernel():
-            fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": it})) for it in targets]
+            fetches = [pool.submit(channel.bind(remote.weights, into={"w": it})) for it in targets]
             until(lambda: counts.waiting and _copiers.waiters(FIRST)._for_device._unfinished == len(targets))
             assert counts.spinning == 1
         assert all(holds(it.result()["w"], 1) for it in fetches)
@@ -93,14 +94,14 @@ def test_receives_behind_a_kernel_share_one_core_and_two_waits(size):
 
 def test_a_receive_does_not_rely_on_a_wait_that_began_before_it():
     first, second = full(0), full(5)
-    with serving("tcp", "workers") as (engine, channel, remote):
+    with serving("tcp", "workers") as (engine, channel, remote), ThreadPoolExecutor(2) as pool:
         engine.state = {"w": torch.ones(N)}
         with long_kernel():
-            fetches = [ucrpc.future(channel.bind(remote.weights, into={"w": first}))]
+            fetches = [pool.submit(channel.bind(remote.weights, into={"w": first}))]
             until(lambda: counts.waiting)
             with another_stream(FIRST):
                 earlier = second.clone()
-            fetches.append(ucrpc.future(channel.bind(remote.weights, into={"w": second})))
+            fetches.append(pool.submit(channel.bind(remote.weights, into={"w": second})))
             until(lambda: _copiers.waiters(FIRST)._for_device._unfinished == 2)
         assert all(it.result() for it in fetches)
     torch.cuda.synchronize()

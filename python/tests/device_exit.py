@@ -49,7 +49,6 @@ def leave_calls_behind():
     address = ucrpc.Server(listen_address("tcp"), service, workers=4).address
     channel = ucrpc.Channel(address, timeout=None)
     ucrpc.future(channel.bind(get))
-    ucrpc.future(channel.bind(get), busy)
     ucrpc.future(channel.bind(load), torch.ones(1000))
     with contextlib.suppress(ucrpc.DeadlineExceeded):
         next(channel.bind(items, timeout=0.2)())

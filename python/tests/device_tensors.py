@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import numpy as np
@@ -408,7 +409,32 @@ def test_an_array_that_the_program_has_registered_counts_as_pinned(owner, size):
         assert holds(copy, old) and holds(array, new)
 
 
-def test_no_call_overtakes_a_future_that_receives_into_pinned_memory(size):
+def test_an_array_counts_as_pinned_if_all_behind_its_header_is_registered(served):
+    engine, _, remote = served
+    array = np.zeros(N + 2048, "f4")
+    engine.state = {"w": torch.zeros(len(array))}
+    with registered(payload := array[2048:]):
+        torch.from_numpy(payload).copy_(fill_late(full(1), value := next(fresh)), non_blocking=True)
+        remote.load({"w": torch.from_numpy(array)})
+    assert holds(engine.state["w"][2048:], value)
+
+
+def test_no_call_overtakes_a_future_that_sends_from_a_device(size):
+    service, stored, own = ucrpc.Service("test.Store"), [], torch.zeros(N)
+
+    @service.method(into=lambda: {"x": own})
+    def put(x: torch.Tensor) -> None:
+        stored.append(x[0].item())
+
+    with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        first = ucrpc.future(channel.bind(put), fill_late(full(1), 2))
+        channel.bind(put)(torch.full([N], 3.0))
+        first.result()
+    assert stored == [2, 3]
+
+
+@pytest.mark.parametrize("make", [lambda: full(1), lambda: torch.ones(N).pin_memory()], ids=["device", "pinned"])
+def test_no_call_overtakes_a_future_that_waits_for_its_targets(make, size):
     service, counter = ucrpc.Service("test.Pinned"), itertools.count()
 
     @service.method
@@ -416,9 +442,29 @@ def test_no_call_overtakes_a_future_that_receives_into_pinned_memory(size):
         return torch.full([N], float(next(counter)))
 
     with ucrpc.Server(listen_address("tcp"), service) as server, connected(server.address) as channel:
+        target = make()
         fill_late(full(1), 2)
-        first = ucrpc.future(channel.bind(count, into={"result": torch.ones(N).pin_memory()}))
+        first = ucrpc.future(channel.bind(count, into={"result": target}))
         assert holds(channel.bind(count)(), 1) and holds(first.result(), 0)
+
+
+def test_a_future_that_has_waited_for_its_memory_holds_up_no_other(size):
+    service, may_answer = ucrpc.Service("test.Store"), threading.Event()
+
+    @service.method
+    def get() -> torch.Tensor:
+        assert may_answer.wait(PATIENCE)
+        return torch.ones(N)
+
+    with ucrpc.Server(listen_address("tcp"), service, workers=2) as server, connected(server.address) as channel:
+        fetch = channel.bind(get, into={"result": full(0)})
+        first, second = ucrpc.future(fetch), ucrpc.future(fetch)
+        with long_kernel():
+            may_answer.set()
+            first.result()
+            until(lambda: _copiers.waiters(FIRST)._for_device._unfinished)
+            assert holds(ucrpc.future(channel.bind(get)).result(), 1)
+        assert holds(second.result(), 1)
 
 
 @pytest.mark.parametrize("make", [lambda it: fill_late(full(1), it), on_its_way_to_the_host], ids=["device", "pinned"])
@@ -556,16 +602,21 @@ def test_tensors_on_the_host_travel_with_a_torch_that_raises_without_an_accelera
 
 
 def test_a_send_does_not_wait_for_later_work(size, monkeypatch):
-    is_queued = threading.Event()
-    enter = _copiers._enter
-    monkeypatch.setattr(_copiers, "_enter", lambda device: is_queued.wait(PATIENCE) and enter(device))
+    is_waiting, is_queued = threading.Event(), threading.Event()
 
-    with serving("tcp", "workers") as (engine, _, remote):
+    def enter_late(device, enter=_copiers._enter):
+        is_waiting.set()
+        assert is_queued.wait(PATIENCE)
+        enter(device)
+
+    with serving("tcp", "workers") as (engine, _, remote), ThreadPoolExecutor() as pool:
         engine.state = {"w": torch.zeros(N)}
-        future = ucrpc.future(remote.load, {"w": fill_late(full(1), value := next(fresh))})
+        monkeypatch.setattr(_copiers, "_enter", enter_late)
+        call = pool.submit(remote.load, {"w": fill_late(full(1), value := next(fresh))})
+        assert is_waiting.wait(PATIENCE)
         with long_kernel():
             is_queued.set()
-            future.result()
+            call.result()
     assert holds(engine.state["w"], value)
 
 

@@ -190,3 +190,26 @@ def test_callbacks_run_on_one_thread_which_outlives_their_exceptions(served: tup
     log.is_open.set()
     assert ucrpc.future(remote.hold).result(PATIENCE) is None
     assert all(it.done() for it in futures) and threads == {"ucrpc-futures"}
+
+
+@pytest.mark.parametrize("direction", ["upload", "download"])
+def test_no_call_overtakes_a_future_while_its_channel_moves_to_a_faster_transport(size: None, direction: str) -> None:
+    service, started = ucrpc.Service("test.Order"), list[int]()
+
+    @service.method
+    def swap(number: int, x: Array | None = None) -> Array:
+        started.append(number)
+        return np.ones(100_000)
+
+    @service.raw
+    def last(message: bytes, cx: ucrpc.Context) -> bytes:
+        started.append(2)
+        return b""
+
+    with ucrpc.Server(listen_address("auto"), service) as server:
+        channel = ucrpc.Channel(server.address, timeout=PATIENCE)
+        first = ucrpc.future(channel.call, "test.Order/last")
+        second = ucrpc.future(channel.bind(swap, lend=True), 1, np.ones(100_000) if direction == "upload" else None)
+        channel.call("test.Order/last")
+        assert first.result() and second.result().all()
+    assert started == [2, 1, 2]

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import itertools
 import pickle
 import threading
@@ -219,6 +220,29 @@ def test_a_worker_sees_the_gateways_current_token_and_none_of_the_callers() -> N
             assert remote.seen() == ("order-17", {"tenant": "t"}, "first")
             token[0] = b"second"
             until(lambda: remote.seen()[2] == "second")
+
+
+def test_a_call_with_another_token_does_not_change_that_of_relayed_calls() -> None:
+    token = contextvars.ContextVar("token", default=b"gateway")
+    with serve(Worker(), authenticator=lambda credentials, _: credentials.decode()) as worker:
+        channel = ucrpc.Channel(worker.address, credentials=token.get, timeout=PATIENCE)
+        with ucrpc.Server(ANYWHERE, fallback=channel) as gateway:
+            relayed = proxy(ucrpc.Channel(gateway.address, timeout=PATIENCE))
+            token.set(b"admin")
+            for _ in range(3):
+                assert (proxy(channel).seen()[2], relayed.seen()[2]) == ("admin", "gateway")
+
+
+def test_a_gateway_renews_its_token_in_the_context_in_which_it_was_made() -> None:
+    user, number = contextvars.ContextVar("user", default=b"guest"), [1]
+    user.set(b"gateway")
+    with serve(Worker(), authenticator=lambda credentials, _: credentials.decode()) as worker:
+        channel = ucrpc.Channel(worker.address, credentials=lambda: b"%s %d" % (user.get(), number[0]))
+        with ucrpc.Server(ANYWHERE, fallback=channel) as gateway:
+            relayed = proxy(ucrpc.Channel(gateway.address, timeout=PATIENCE))
+            number[0] = 2
+            until(lambda: relayed.seen()[2] != "gateway 1")
+            assert relayed.seen()[2] == "gateway 2"
 
 
 def test_sessions_stay_on_their_workers() -> None:

@@ -138,7 +138,7 @@ def test_all_metadata_follows_a_result_in_pieces(kind: type[Plain], workers: int
             sent = None if is_upload else {"x": X}
             options = Prepared({"metadata": metadata, "send": sent, "timeout": PATIENCE}, STREAM_OPTIONS)
             opening = channel._reopen().open(
-                "test.Served/describe:pieces", pieces if is_upload else message, options, None, is_both=True
+                "test.Served/describe:pieces", pieces if is_upload else message, options, None, in_pieces=True
             )
             result, trailer = ucrpc.Stream(opening.wait()[0], None, _native.Unread.read, None)
             assert json.loads(result.partition(b"\n")[0])["metadata"] == {"tenant": "ada"}

@@ -282,7 +282,7 @@ def test_a_client_that_lies_or_stalls_fails_only_its_call(kind: str, monkeypatch
             assert "stalled" in failure(replies).message
 
             patch.setattr(_chunked_calls, "_MAX_SNAPSHOT", 0)
-            unread, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None, is_both=True).wait()
+            unread, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None, in_pieces=True).wait()
             until(lambda: len(store.errors) == 5)
             assert "stalled" in str(store.errors[-1])
             unread.close()
@@ -305,7 +305,7 @@ def test_async_handlers_share_a_limit_for_their_requests() -> None:
 def test_the_next_handler_does_not_change_a_result_that_is_leaving(kind: str) -> None:
     with served(kind) as (store, channel, remote):
         store.own = {"a": np.zeros(STALLING, "int8")}
-        replies, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None, is_both=True).wait()
+        replies, *_ = channel._reopen().open("test.Store/weights:pieces", b"{}", None, None, in_pieces=True).wait()
         loading = ucrpc.future(remote.load, {"a": np.ones(STALLING, "int8")})
         with contextlib.suppress(TimeoutError):
             loading.result(0.2)

@@ -6,10 +6,11 @@ import contextlib
 import contextvars
 import itertools
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 
 import pytest
-from support import PATIENCE, listen_address, until
+from probe_rpc import Note, ProbeClient
+from support import PATIENCE, listen_address, start_server, until
 
 import ucrpc
 
@@ -147,3 +148,28 @@ def test_a_token_may_be_new_each_time_and_its_function_may_need_the_callers_lock
     identities = {call() for _ in range(3)}
     with lock:
         assert len(identities | {call()}) == 4
+
+
+def test_a_call_with_a_former_token_does_not_wait_for_a_paused_server() -> None:
+    token, meanwhile = [b"former"], list[Callable[[], None]]()
+
+    @contextlib.contextmanager
+    def interrupt(*_: object) -> Iterator[None]:
+        """Stands for another thread that runs after this call has got its token."""
+        if meanwhile:
+            meanwhile.pop()()
+        yield
+
+    def renew_and_pause() -> None:
+        token[0] = b"new"
+        until(lambda: client.echo(Note()) and channel.transports == ["shm", "shm"])
+        # The balancer takes its servers in turn.
+        is_one_next = channel.call("probe.Probe/Echo").server == other.address
+        (one if is_one_next else other).pause()
+
+    with start_server("plain", listen_address("shm")) as one, start_server("plain", listen_address("shm")) as other:
+        addresses = [one.address, other.address]
+        channel = ucrpc.Channel(addresses, credentials=lambda: token[0], interceptors=[interrupt], timeout=PATIENCE)
+        client = ProbeClient(channel)
+        meanwhile.append(renew_and_pause)
+        assert client.echo(Note(text="hi")).message.text == "hi"

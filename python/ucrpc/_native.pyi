@@ -321,7 +321,7 @@ class Channel:
         packed: Packed | None = None,
     ) -> Op: ...
     def open(
-        self, name: str, request: bytes | Receiver, options: object, parent: Request | None, is_both: bool = False
+        self, name: str, request: bytes | Receiver, options: object, parent: Request | None, in_pieces: bool = False
     ) -> Op: ...
 
 @final

@@ -76,8 +76,6 @@ pub(crate) struct Settings {
     pub(crate) has_small_quota: bool,
     /// The server checks tokens often, and each one expires soon after the channel has got the next.
     pub(crate) has_expiring_tokens: bool,
-    /// Each token is another user's, and a handler checks that its call has that of its start.
-    pub(crate) has_users: bool,
     pub(crate) has_short_timeouts: bool,
     pub(crate) has_short_send_queue: bool,
     pub(crate) flows: usize,
@@ -116,8 +114,6 @@ impl Settings {
         let max_age = one_in(3).then(|| Duration::from_millis(40) + time(20));
 
         let has_small_quota = acts.contains(&Upload) && fastrand::bool();
-        // A full quota holds a renewal back for longer than the former token lives.
-        let has_expiring_tokens = acts.contains(&Token) && !has_small_quota && fastrand::bool();
 
         Self {
             has_handshake,
@@ -130,8 +126,8 @@ impl Settings {
             max_age_grace: (max_age.is_some() && one_in(3)).then(|| Duration::from_millis(40) + time(17)),
             max_concurrency: (acts.contains(&Slow) && one_in(2)).then(|| fastrand::usize(2..6)),
             has_small_quota,
-            has_expiring_tokens,
-            has_users: acts.contains(&Token) && !has_expiring_tokens && !one_in(3),
+            // A full quota holds a renewal back for longer than the former token lives.
+            has_expiring_tokens: acts.contains(&Token) && !has_small_quota && fastrand::bool(),
             has_short_timeouts: fastrand::bool(),
             has_short_send_queue: fastrand::bool(),
             flows: fastrand::usize(..4),

@@ -145,9 +145,8 @@ impl World {
             let witness = self.witness.clone();
             server = server.authenticate(move |token| witness.check_token(token));
             server = server.reauthenticate(Duration::from_millis(300)).grace(Duration::from_millis(100));
-        }
-        // A relay calls with its own token, which it takes when a call arrives.
-        if settings.has_users && settings.relay.is_none() {
+        } else if settings.acts.contains(&Act::Token) && settings.relay.is_none() {
+            // Each token is another user's. A relay calls with its own, which it takes when a call arrives.
             server = server.authenticate(|token| Ok(index_of(token)));
         }
         if settings.acts.contains(&Act::Intercept) {

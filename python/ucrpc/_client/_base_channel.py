@@ -26,7 +26,7 @@ from .._payload._options import (
 from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response, unpack_response
 from ._channel_options import ChannelOptions, ChannelSettings
-from ._hooks import Hooks
+from ._hooks import Hooks, relays
 from ._interceptors import NO_INTERCEPTION, Interception
 from ._relay import Upstream
 from ._renewal import keep_renewing
@@ -105,7 +105,9 @@ class Caller:
             raise ValueError('route_by needs consistent hashing: give the channel balance="c_murmurhash"')
         if is_ring and not has_keys:
             raise ValueError('consistent hashing needs a key for each relayed call: give the server route_by="session"')
-        return Upstream(self._reopen(), self._hooks)
+        channel = self._reopen()
+        upstream: Upstream = relays.get(id(channel)) or relays.setdefault(id(channel), Upstream(channel, self._hooks))
+        return upstream
 
     def _close(self, cancel: bool = False) -> None:
         self._is_closed = True
@@ -127,6 +129,7 @@ class Caller:
     def _wait_for(self, claim: _native.Claim, options: Prepared, is_upload: bool = False) -> Steps[None]:
         """Waits within the deadline of a call, and shortens the timeout in its `options` by that time."""
         waited = yield from wait_as_client(claim, current_request(), self._time_left(options, parent()), self._scope)
+        options.is_late = True
         self._shorten(options, waited, is_upload)
 
     def _stage(
@@ -151,17 +154,19 @@ class Caller:
                 error.did_not_run = True
                 raise error
 
-        yield from _staging.wait_for_writers(sources, check)
-        if options.payload is not None:
-            yield from options.payload.to_host(check)
-            _, options.send = options.payload.parts(None)
-        if into := into or options.into:
-            waiting = _staging.wait_for_readers(into, check)
-            if into.has_pinned and self._may_block:
-                # `future` must not return before its call is queued, or later calls would overtake that.
-                _sans_io.run(waiting)
-            else:
-                yield from waiting
+        def steps() -> Steps[None]:
+            yield from _staging.wait_for_writers(sources, check)
+            if options.payload is not None:
+                yield from options.payload.to_host(check)
+                _, options.send = options.payload.parts(None)
+            if targets := into or options.into:
+                yield from _staging.wait_for_readers(targets, check)
+
+        if self._may_block and not options.is_late:
+            # Later calls would overtake a future that returned before its call was queued.
+            _sans_io.run(steps())
+        else:
+            yield from steps()
         self._shorten(options, time.monotonic() - start, streams)
 
     def _timeout(self, options: Prepared) -> float | None:

@@ -267,7 +267,7 @@ class Binding:
         sender, chunks = _native.pipe()
         try:
             first = chunks if upload else message
-            replies, *_ = yield channel.open(self.path + SUFFIX, first, opening, served, is_both=True)
+            replies, *_ = yield channel.open(self.path + SUFFIX, first, opening, served, in_pieces=True)
         except Unimplemented as error:
             # A handler may raise this too, and must not run twice.
             if SUFFIX not in error.message:
@@ -277,7 +277,7 @@ class Binding:
             return (yield from self._exchange(upload, sender, replies, into))
 
         if prepared := self._prepare(options, request, into):
-            prepared.claim = opening.claim
+            prepared.claim, prepared.is_late = opening.claim, True
         return (yield from self._whole(channel, served, prepared, message))
 
     def _exchange(

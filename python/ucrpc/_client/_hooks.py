@@ -2,6 +2,7 @@
 
 import dataclasses
 import time
+import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -13,6 +14,9 @@ from ._interceptors import NO_INTERCEPTION, ClientCall, ClientInterceptor, Inter
 
 # A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
 _NOTICEABLE = 0.001
+
+relays: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+"""The `Upstream` of each native channel that is a server's fallback, by that channel's id."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -46,7 +50,8 @@ class Hooks:
         return token
 
     def renew(self, channel: _native.Channel) -> bytes | None:
-        if (token := self.credentials()) is not None:
+        """Returns the token for one call. Relayed calls take the channel's, so a caller must not replace it then."""
+        if (token := self.credentials()) is not None and id(channel) not in relays:
             channel.set_credentials(token)
         return token
 

@@ -1,5 +1,7 @@
 """A channel as the `fallback` of a server, whose calls never reach Python."""
 
+import contextvars
+
 from .. import _native
 from ._hooks import Hooks
 from ._renewal import keep_renewing
@@ -11,6 +13,8 @@ class Upstream:
     def __init__(self, native: _native.Channel, hooks: Hooks | None):
         self.native = native
         self._hooks = hooks
+        # The token may depend on context variables, which the thread that renews it lacks.
+        self._context = contextvars.copy_context()
         if hooks is None:
             return
         if hooks.interceptors or hooks.metadata:
@@ -22,6 +26,6 @@ class Upstream:
         keep_renewing(self._renew)
 
     def _renew(self) -> bool:
-        if self._hooks is not None:
-            self._hooks.renew(self.native)
+        if self._hooks is not None and (token := self._context.run(self._hooks.credentials)) is not None:
+            self.native.set_credentials(token)
         return True

@@ -35,12 +35,14 @@ def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> co
     `function` is from `Channel.bind` or `Channel.proxy`, a method of a generated blocking client, or `Channel.call`.
 
     The call is queued by then, so no later call of this thread overtakes it on the way to the same server. That does
-    not hold while it waits for another call that receives into the same memory, or if it has tensors on a GPU.
+    not hold while it waits for another call that receives into the same memory. With tensors on a GPU or in
+    pinned memory, `future` blocks until the work that is queued for them has ended.
 
     The arrays of the arguments are copied first, unless they come from `freeze` or a `Region`, or the call has the
     option `lend`. Those, and the arrays of `into`, are the caller's again when the future is done.
 
-    The future counts as running, so it cannot be cancelled. All callbacks run on one thread, and must not block.
+    The future counts as running, so it cannot be cancelled. All callbacks run on one thread, and must not block. So one
+    that starts a future with tensors on a busy GPU holds up all other futures.
 
     A program that ends waits for its futures, each within its timeout. It gives up those without a timeout when none
     has ended for 10 s. `Channel.close(cancel=True)` ends the wait, and so does Ctrl-C.

@@ -136,6 +136,7 @@ class Prepared:
         "given",
         "has_buffer",
         "into",
+        "is_late",
         "is_lent",
         "metadata",
         "payload",
@@ -153,6 +154,8 @@ class Prepared:
         check_names(options, known)
         self.given = options
         self.timeout = options.get("timeout")
+        self.is_late = False
+        """The call has waited before. If it is a future, it now runs on their common loop, which it must not block."""
 
         self.source_file: _native.OpenFile | None = None
         self.target_file: _native.OpenTarget | None = None

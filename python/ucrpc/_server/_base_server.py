@@ -74,7 +74,7 @@ class ServerOptions(TypedDict, total=False):
       refused.
 
     `reauthenticate`: The seconds after which the authenticator checks each connection again. A refusal stops its new
-      calls, and its running ones 20 s later, unless their channel has a new token of the same identity. Default: 60.
+      calls, and its running ones 20 s later, unless their channel's latest token has the same identity. Default: 60.
       `None` suits tokens that work only once.
 
     `interceptors`: Each gets the method's name and the context, and returns a context manager that encloses the

@@ -63,6 +63,8 @@ pub struct RareOptions {
     pub(crate) routing: RoutingHint,
     /// Those that the channel had when the call began, if it reaches the channel later.
     pub(crate) credentials: Option<Credentials>,
+    /// The call opens a stream, but is an ordinary call to the program, so later ones must not pass it.
+    pub(crate) keeps_order: bool,
     /// Takes the place of `receive_into`.
     pub(crate) receive_into_list: Option<SharedList>,
     /// Travels through tower's layers with the call of a streaming method: see `layer/opener.rs`, which knows its type.
@@ -131,6 +133,7 @@ impl CallOptions {
             max_attempts: _,
             routing: _,
             credentials: _,
+            keeps_order: _,
             receive_into_list: _,
             opener: _,
         } = extras
@@ -216,6 +219,7 @@ impl StaticDefault for RareOptions {
             max_attempts: None,
             routing: RoutingHint { among: Among::All, code: None, server: None },
             credentials: None,
+            keeps_order: false,
             receive_into_list: None,
             opener: None,
         };
@@ -245,11 +249,12 @@ impl StaticDefault for RareOptions {
             max_attempts,
             routing,
             credentials,
+            keeps_order,
             receive_into_list,
             opener,
         } = self;
         metadata.clear();
-        (*opener, *idle_timeout, *credentials) = (None, None, None);
+        (*opener, *idle_timeout, *credentials, *keeps_order) = (None, None, None, false);
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
         (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();

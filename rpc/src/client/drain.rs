@@ -36,7 +36,8 @@ impl Drain {
             let fits = |for_stream: bool| !for_stream || number < first_waiting_stream;
             let pick = |for_stream, _: &_| fits(for_stream).then(|| Picked::new(conn.clone(), subchannel.number));
             match call.send(&pick) {
-                Sending::Skipped => {
+                Sending::Awaited if conn.is_ordered() => return,
+                Sending::Skipped | Sending::Awaited => {
                     from = number + 1;
                     continue;
                 }

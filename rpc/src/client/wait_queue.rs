@@ -29,6 +29,8 @@ pub(crate) trait Unsent<C>: Send + Sync {
 pub(crate) enum Sending {
     /// There was no connection for the call.
     Skipped,
+    /// The same, but later calls must not pass it on an ordered connection.
+    Awaited,
     /// The connection has not taken the request.
     Declined,
     /// The call is a retry, whose backoff ends then.
@@ -162,7 +164,7 @@ impl<C> WaitQueue<C> {
         // Later calls look for a connection themselves.
         while let Some((number, call)) = self.next_unsent(from).filter(|(number, _)| *number < end) {
             match call.send(pick) {
-                Sending::Skipped | Sending::NotBefore(_) => {}
+                Sending::Skipped | Sending::Awaited | Sending::NotBefore(_) => {}
                 Sending::Declined => self.wake(number..=number),
                 Sending::Done => self.on_sent(number),
             }

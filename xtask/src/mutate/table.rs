@@ -122,6 +122,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: GUARANTEES,
     },
     Mutation {
+        name: "another-users-connection",
+        file: "rpc/src/client/table.rs",
+        from: "return Err(Refusal::Foreign);",
+        to: "drop(Refusal::Foreign);",
+        test: GUARANTEES,
+    },
+    Mutation {
         name: "ignored-fence",
         file: "transport/proto/src/channel/gate.rs",
         from: "Phase::Spare | Phase::Answered)",

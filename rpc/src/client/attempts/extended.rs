@@ -42,8 +42,10 @@ pub(super) struct Extended {
     /// It may wait in the channel's queue, and has to leave that at its end.
     pub(super) is_queued: bool,
     pub(super) search: Search,
-    /// Takes the place of the channel's connections for the next attempt.
-    pub(super) detour: Option<Arc<Detour>>,
+    /// Takes the place of the channel's connections for the next attempt. If it has not opened by this time, the call picks again.
+    pub(super) detour: Option<(Arc<Detour>, Instant)>,
+    /// How often the call has taken a detour.
+    pub(super) detours: u32,
     /// When to stop waiting for the response. The deadline in the options of a stream may be later, and covers all of it.
     pub(super) deadline: Deadline,
     pub(super) opens: Option<Opens>,
@@ -81,7 +83,24 @@ pub(super) struct Extended {
     pub(super) may_have_run: bool,
 }
 
+/// How long a call waits for its first detour, at most and at least.
+const DETOUR_PATIENCE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_millis(10));
+
 impl Extended {
+    /// A paused server must not keep the call from the others. The wait doubles, so that a slow handshake ends at last.
+    pub(super) fn take_detour(&mut self, detour: Arc<Detour>) {
+        let (most, least) = DETOUR_PATIENCE;
+        let first = self.hedge_after.unwrap_or(most).clamp(least, most);
+        self.detour = Some((detour, Instant::now() + first * (1 << self.detours.min(10))));
+        self.detours += 1;
+    }
+
+    /// The detour and the end of the wait for it, if it is open or that time has not come.
+    pub(super) fn detour(&self, now: Instant) -> Option<(&Detour, Instant)> {
+        let (detour, until) = self.detour.as_ref()?;
+        (now < *until || detour.pick(&self.search).is_some()).then_some((detour, *until))
+    }
+
     /// When the call has to be woken if no answer comes before.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         self.deadline.instant().into_iter().chain(self.hedge_at).min()

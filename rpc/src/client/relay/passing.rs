@@ -50,7 +50,9 @@ pub(super) fn start(channel: Channel, mut call: RawCall, context: &mut CallConte
         return Ok(Passing::Bytes(OpenStream::start(channel, call, opens), Box::new(accepted)));
     }
 
-    if kind.is_none() || call.method.method.ends_with(PIECES) {
+    let is_in_pieces = call.method.method.ends_with(PIECES);
+    call.options.keeps_order = is_in_pieces;
+    if kind.is_none() || is_in_pieces {
         // The call may be an upload, which has no replies to wait for. A call in pieces has none until its handler has ended.
         call.options.idle_timeout = Some(std::time::Duration::MAX);
     }
