@@ -36,6 +36,8 @@ pub(crate) struct Call {
     pub(crate) during: Range<Duration>,
     /// The index of the channel's token at its start.
     pub(crate) token: usize,
+    /// The server no longer accepted that token at its end.
+    pub(crate) has_expired: bool,
     pub(crate) is_stream: bool,
     pub(crate) is_repeatable: bool,
     /// Its timeout may be too short even for a healthy server.
@@ -155,6 +157,8 @@ impl History {
             // A break fails its calls at once.
             Code::ERPCTIMEDOUT => return require(self.has(Harm::Silence, &call.during), "4: a call was forgotten"),
             Code::ELIMIT if settings.max_concurrency.is_some() => runs == 0,
+            // A call keeps its token while it waits, and only a running one gets it renewed.
+            Code::ERPCAUTH => call.has_expired && (runs == 0 || may_repeat),
             // The handler of an upload may outlast the grace period.
             Code::ELOGOFF if call.is_stream && self.outlasts_grace(&call.during) => true,
             // A refusal is repeated, unless the policy forbids that, or a later call may have run.

@@ -101,7 +101,7 @@ impl Script {
         let is_repeatable = is_repeatable && self.world.settings.relay != Some(RelayAt::Client);
         let token = self.world.witness.token();
         let calls = &mut self.world.witness.history().calls;
-        calls.push(Call { during, token, is_stream, is_repeatable, is_hasty, refusals: 0, end: None, follows });
+        calls.push(Call { during, token, is_stream, is_repeatable, is_hasty, follows, ..Call::default() });
         (calls.len() - 1, if is_hasty { time(20) + SLACK } else { AMPLE })
     }
 
@@ -109,6 +109,7 @@ impl Script {
         let call = &mut self.world.witness.history().calls[number];
         call.during.end = clock::now();
         call.end = end;
+        call.has_expired = self.world.witness.has_expired(call.token);
         let is_late = call.during.end > call.during.start + timeout + SLACK;
         assert!(!is_late, "guarantee 5: call {number} has outlived its deadline, {call:?}");
     }

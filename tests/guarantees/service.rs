@@ -78,8 +78,11 @@ impl Witness {
     }
 
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Status> {
-        let has_expired = self.expiries.lock().unwrap().get(index_of(token)).is_some_and(|at| *at <= clock::now());
-        if has_expired { Err(Status::unauthenticated("the token has expired")) } else { Ok(()) }
+        if self.has_expired(index_of(token)) { Err(Status::unauthenticated("the token has expired")) } else { Ok(()) }
+    }
+
+    pub(crate) fn has_expired(&self, token: usize) -> bool {
+        self.expiries.lock().unwrap().get(token).is_some_and(|at| *at <= clock::now())
     }
 
     pub(crate) fn refuse_after(&self, calls: usize) {

@@ -129,6 +129,13 @@ pub(crate) const MUTATIONS: &[Mutation] = &[
         test: GUARANTEES,
     },
     Mutation {
+        name: "lost-renewal",
+        file: "rpc/src/client/renewal.rs",
+        from: "Renewal { credentials, is_due: true }",
+        to: "Renewal { credentials, is_due: false }",
+        test: GUARANTEES,
+    },
+    Mutation {
         name: "ignored-fence",
         file: "transport/proto/src/channel/gate.rs",
         from: "Phase::Spare | Phase::Answered)",
