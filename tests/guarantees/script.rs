@@ -236,7 +236,10 @@ impl Script {
             // After a new token or `max_age`, a call makes the channel reconnect although the stream is still open.
             // The manual promises no order for that stream's later messages, so they are not checked.
             let may_be_forced = self.world.settings.max_age.is_some() || has(Harm::Token);
-            if !may_be_forced || history.calls.len() == writer.calls {
+            // So does an earlier call with a former token, when it is repeated.
+            let token = history.calls[writer.calls - 1].token;
+            let has_former = history.calls.iter().any(|call| call.token < token && call.during.end >= since.start);
+            if !has_former && (!may_be_forced || history.calls.len() == writer.calls) {
                 self.follows.set(Some((writer.number, sent + 1)));
             }
             history.logs[writer.number].sent += 1;
@@ -390,10 +393,10 @@ impl Script {
         let settings = &self.world.settings;
         let is_stalled = self.world.network.borrow().has_stalled();
         // A new token frees a channel from a stalled connection, unless it waits through outages. Without heartbeats, a call has to time
-        // out too.
+        // out too, which a relayed one may not do before its caller cancels it.
         if is_stalled && settings.outage_timeout.is_none() {
             self.renew_token(Duration::ZERO);
-            _ = self.client.echo(EchoRequest::default()).await;
+            _ = EchoClient::new(self.channel.clone()).echo(EchoRequest::default()).await;
         } else if is_stalled {
             self.world.network.borrow_mut().cut_stalled();
         }

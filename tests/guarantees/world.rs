@@ -24,6 +24,8 @@ pub(crate) const AMPLE: Duration = Duration::from_secs(40);
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 /// `docs/overload.md` allows this much time after the grace period, for closing the connections.
 const CLOSING: Duration = Duration::from_secs(5);
+/// It allows this too, before closing begins, if a client reads no responses.
+const UNREAD: Duration = Duration::from_secs(2);
 /// `docs/deploying.md` asks for four times the largest frame.
 const SMALL_QUOTA: u64 = 2_500_000;
 
@@ -166,7 +168,9 @@ impl World {
                 let began = clock::now();
                 former.shutdown(GRACE).await;
                 let was_paused = this.paused_until.get() > began;
-                let is_late = clock::now() > began + GRACE + CLOSING + SLACK;
+                let is_silent = this.witness.history().has(Harm::Silence, &(began..clock::now()));
+                let unread = if is_silent { UNREAD } else { Duration::ZERO };
+                let is_late = clock::now() > began + GRACE + unread + CLOSING + SLACK;
                 assert!(!is_late || was_paused, "guarantee 5: a graceful stop has outlasted its grace period");
                 this.stopping.update(|count| count - 1);
             };
