@@ -48,7 +48,7 @@ const ROWS: [(&str, u64); 28] = [
     ("default/shm/1/64", 10_510),
     ("default/ucx/1/64", 16_150),
     ("local/tcp/32/64", 5_120),
-    ("local/ucx/32/64", 5_660),
+    ("local/ucx/32/64", 5_700),
     ("bare/tcp/64/64", 5_840),
     ("bare/shm/64/64", 6_080),
     ("bare/ucx/64/64", 7_330),

@@ -51,7 +51,7 @@ class Hooks:
 
     def renew(self, channel: _native.Channel) -> bytes | None:
         """Returns the token for one call. Relayed calls take the channel's, so a caller must not replace it then."""
-        if (token := self.credentials()) is not None and id(channel) not in relays:
+        if (token := self.credentials()) is not None and not (relays and id(channel) in relays):
             channel.set_credentials(token)
         return token
 
