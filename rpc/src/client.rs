@@ -17,6 +17,7 @@ mod channel_call;
 mod connection;
 pub(crate) mod credentials;
 mod deadlines;
+mod detour;
 mod drain;
 pub(crate) mod ending;
 mod gate;

@@ -2,7 +2,7 @@
 //!
 //! A server identifies a connection by its first request, and a client cannot tell whether two tokens prove the same identity. So a
 //! call keeps the credentials of its start, and a connection admits only calls with the credentials of its first one. A call that meets
-//! another connection makes the channel leave that, or takes a [detour](super::subchannel::Detour).
+//! another connection makes the channel leave that, or takes a [detour](super::detour).
 
 use std::fmt;
 use std::sync::Arc;

@@ -14,6 +14,7 @@ use super::attempts::Starts;
 use super::balance::EndpointSet;
 use super::connection::Conn;
 use super::credentials::{Credentials, Newest};
+use super::detour::Detours;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::renewal::AllConns;
@@ -88,6 +89,7 @@ pub(super) struct Settings {
     /// When to hedge calls that may run twice.
     pub(super) hedge: Option<Duration>,
     pub(super) credentials: Newest,
+    pub(super) detours: Detours,
     /// The connections that may need new credentials.
     pub(super) all_conns: AllConns,
     /// Credentials may travel without TLS.

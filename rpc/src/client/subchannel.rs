@@ -14,7 +14,6 @@
 
 mod connect;
 mod current;
-mod detour;
 mod reconnect;
 mod takeover;
 #[cfg(test)]
@@ -22,7 +21,7 @@ mod tests;
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -30,7 +29,6 @@ use crossbeam_utils::CachePadded;
 use ucrpc_transport::__private::{Retry, gate::Change, route};
 use ucrpc_transport::{__private::Mutex, Address, Dispatcher, Observer, Transport};
 
-pub(super) use self::detour::Detour;
 use self::reconnect::Reconnect;
 use super::balance::choice::Outcome;
 use super::balance::endpoint::Endpoint;
@@ -176,8 +174,7 @@ pub(crate) struct Subchannel {
     /// In a cluster, it has carried a stream.
     pub(crate) has_streamed: AtomicBool,
     pub(in crate::client) side_pause: SidePause,
-    detours: Mutex<Vec<Weak<Detour>>>,
-    /// It belongs to a [`Detour`], and takes none of the channel's other calls.
+    /// It belongs to a [detour](super::detour), and takes none of the channel's other calls.
     is_detour: bool,
 }
 
@@ -238,9 +235,15 @@ impl Subchannel {
             membership,
             has_streamed: AtomicBool::new(false),
             side_pause: SidePause::default(),
-            detours: Mutex::default(),
             is_detour: false,
         })
+    }
+
+    /// Another subchannel to the same server, which neither a pool nor a cluster knows.
+    pub(super) fn detour(&self, number: u32) -> Arc<Self> {
+        let mut detour = Self::new(self.endpoint.clone(), number, &self.queue, None, None);
+        Arc::get_mut(&mut detour).expect("nobody else has it yet").is_detour = true;
+        detour
     }
 
     #[inline]

@@ -7,9 +7,9 @@ use super::attempt::Attempt;
 use crate::alarm::Alarm;
 use crate::call::Decoded;
 use crate::client::connection::{Conn, NotSent};
+use crate::client::detour::Detour;
 use crate::client::ending::CallEnd;
 use crate::client::idle_timer::IdleTimer;
-use crate::client::subchannel::Detour;
 use crate::client::subchannels::Search;
 use crate::client::yielding::YieldOnce;
 use crate::mux::Owner;
@@ -98,7 +98,7 @@ impl Extended {
     /// The detour and the end of the wait for it, if it is open or that time has not come.
     pub(super) fn detour(&self, now: Instant) -> Option<(&Detour, Instant)> {
         let (detour, until) = self.detour.as_ref()?;
-        (now < *until || detour.pick(&self.search).is_some()).then_some((detour, *until))
+        (now < *until || detour.pick(self.search.waits_for_upgrade()).is_some()).then_some((detour, *until))
     }
 
     /// When the call has to be woken if no answer comes before.
