@@ -229,7 +229,10 @@ fn new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher(bed: &Bed) {
     channel.block_on(channel.connected()).unwrap();
     let transport = || client.echo(EchoRequest::default()).blocking().unwrap().stats().transport;
     let in_use = || dispatchers.all().iter().map(|it| it.stats().ucx_endpoints > 0).collect::<Vec<_>>();
-    let (first, first_in_use) = (transport(), in_use());
+    let first = transport();
+    // A dispatcher publishes its gauges only before it polls or sleeps, which may be after a call's answer.
+    eventually("a dispatcher shows the endpoint", || first != "ucx" || in_use().contains(&true));
+    let first_in_use = in_use();
 
     for token in 0..5 {
         channel.set_credentials(token.to_string());
@@ -237,7 +240,7 @@ fn new_credentials_keep_a_channel_on_ucx_and_on_its_dispatcher(bed: &Bed) {
             eventually("the old connection closes", || server.connection_infos().is_empty());
         }
         assert_eq!(transport() == "ucx", first == "ucx");
-        assert_eq!(in_use(), first_in_use);
+        eventually("only that dispatcher has an endpoint", || in_use() == first_in_use);
     }
     drop(client);
     dispatchers.all().iter().for_each(testkit::bed::finish);
