@@ -254,7 +254,10 @@ impl StaticDefault for RareOptions {
             opener,
         } = self;
         metadata.clear();
-        (*opener, *idle_timeout, *credentials, *keeps_order) = (None, None, None, false);
+        *opener = None;
+        *idle_timeout = None;
+        *credentials = None;
+        *keeps_order = false;
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
         (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();

@@ -29,7 +29,7 @@ pub(crate) trait Unsent<C>: Send + Sync {
 pub(crate) enum Sending {
     /// There was no connection for the call.
     Skipped,
-    /// The same, but later calls must not pass it on an ordered connection.
+    /// There was no connection for the call. If the server is ordered, later calls must wait for it.
     Awaited,
     /// The connection has not taken the request.
     Declined,
