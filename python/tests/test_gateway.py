@@ -245,6 +245,36 @@ def test_a_gateway_renews_its_token_in_the_context_in_which_it_was_made() -> Non
             assert relayed.seen()[2] == "gateway 2"
 
 
+def test_servers_with_one_fallback_relay_as_their_own_makers() -> None:
+    token = contextvars.ContextVar("token", default=b"guest")
+    with serve(Worker(), authenticator=lambda credentials, _: credentials.decode()) as worker:
+        channel = ucrpc.Channel(worker.address, credentials=token.get)
+        token.set(b"ada")
+        with ucrpc.Server(ANYWHERE, fallback=channel) as of_ada:
+            token.set(b"bob")
+            with ucrpc.Server(ANYWHERE, fallback=channel) as of_bob:
+                remotes = [proxy(ucrpc.Channel(it.address, timeout=PATIENCE)) for it in (of_ada, of_bob)]
+                assert [remote.seen()[2] for remote in remotes * 3] == ["ada", "bob"] * 3
+
+
+def test_a_gateway_never_takes_the_token_of_its_makers_thread() -> None:
+    local, number = threading.local(), [1]
+    local.user = b"admin"
+
+    def token() -> bytes:
+        return b"%s %d" % (getattr(local, "user", b"gateway"), number[0])
+
+    with serve(Worker(), authenticator=lambda credentials, _: credentials.decode()) as worker:
+        with ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(worker.address, credentials=token)) as gateway:
+            relayed = proxy(ucrpc.Channel(gateway.address, timeout=PATIENCE))
+            assert relayed.seen()[2] == "gateway 1"
+            number[0] = 2
+            until(lambda: relayed.seen()[2] == "gateway 2")
+
+        with pytest.raises(AttributeError, match="user"):
+            ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(worker.address, credentials=lambda: local.user))
+
+
 def test_sessions_stay_on_their_workers() -> None:
     with cluster("a", "b", "c") as workers:
         ring = ucrpc.Channel([*workers.values()], balance="c_murmurhash", timeout=PATIENCE)

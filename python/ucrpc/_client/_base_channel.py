@@ -26,7 +26,7 @@ from .._payload._options import (
 from .._payload._ownership import wait_as_client
 from .._payload._received import Reply, receive_response, unpack_response
 from ._channel_options import ChannelOptions, ChannelSettings
-from ._hooks import Hooks, relays
+from ._hooks import Hooks
 from ._interceptors import NO_INTERCEPTION, Interception
 from ._relay import Upstream
 from ._renewal import keep_renewing
@@ -67,15 +67,18 @@ class Caller:
         self._scope = _native.CancelScope()
         _channels.add(self)
 
-    def _reopen(self) -> _native.Channel:
-        """Returns the native channel, which it makes if this process has none."""
-        if (channel := self._native) is not None:
-            return channel
+    def _new_native(self) -> _native.Channel:
         if self._is_closed:
             raise ValueError("the channel is closed")
         _logging.forward()
         # If the credentials are a function, each use of the channel begins by setting them.
-        made = _native.Channel(self._settings, self._scope)
+        return _native.Channel(self._settings, self._scope)
+
+    def _reopen(self) -> _native.Channel:
+        """Returns the native channel, which it makes if this process has none."""
+        if (channel := self._native) is not None:
+            return channel
+        made = self._new_native()
         # Other threads have run meanwhile. They must all get the same channel, which keeps the order of their calls.
         if self._native is None and not self._is_closed:
             self._native = made
@@ -105,9 +108,8 @@ class Caller:
             raise ValueError('route_by needs consistent hashing: give the channel balance="c_murmurhash"')
         if is_ring and not has_keys:
             raise ValueError('consistent hashing needs a key for each relayed call: give the server route_by="session"')
-        channel = self._reopen()
-        upstream: Upstream = relays.get(id(channel)) or relays.setdefault(id(channel), Upstream(channel, self._hooks))
-        return upstream
+        # A function for credentials may name another user for this server, and a connection has only one.
+        return Upstream(self._reopen() if self._hooks is None else self._new_native(), self._hooks)
 
     def _close(self, cancel: bool = False) -> None:
         self._is_closed = True

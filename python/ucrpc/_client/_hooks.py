@@ -2,7 +2,6 @@
 
 import dataclasses
 import time
-import weakref
 from collections.abc import Callable
 from typing import Any, Self
 
@@ -14,9 +13,6 @@ from ._interceptors import NO_INTERCEPTION, ClientCall, ClientInterceptor, Inter
 
 # A timeout travels in milliseconds, so a token that comes sooner leaves it as it is.
 _NOTICEABLE = 0.001
-
-relays: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
-"""The `Upstream` of each native channel that is a server's fallback, by that channel's id."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -50,8 +46,8 @@ class Hooks:
         return token
 
     def renew(self, channel: _native.Channel) -> bytes | None:
-        """Returns the token for one call. Relayed calls take the channel's, so a caller must not replace it then."""
-        if (token := self.credentials()) is not None and not (relays and id(channel) in relays):
+        """Returns the token for one call, and makes it the channel's."""
+        if (token := self.credentials()) is not None:
             channel.set_credentials(token)
         return token
 

@@ -4,11 +4,14 @@ import contextvars
 
 from .. import _native
 from ._hooks import Hooks
-from ._renewal import keep_renewing
+from ._renewal import keep_renewing, run_in_background
 
 
 class Upstream:
-    """Keeps the connections of a channel, and renews its token, for as long as a server holds this."""
+    """Keeps the connections of a channel, and renews its token, for as long as a server holds this.
+
+    With `hooks`, nobody else may use `native`, because relayed calls take whichever token it has.
+    """
 
     def __init__(self, native: _native.Channel, hooks: Hooks | None):
         self.native = native
@@ -22,7 +25,8 @@ class Upstream:
                 "relayed calls do not pass through Python, so the channel of a fallback cannot have interceptors or "
                 "metadata"
             )
-        self._renew()
+        # On this thread, a function that reads a `threading.local` could name another user than at each renewal.
+        run_in_background(self._renew)
         keep_renewing(self._renew)
 
     def _renew(self) -> bool:

@@ -62,6 +62,23 @@ def keep_renewing(renew: Callable[[], bool]) -> None:
     _renewer.add(renew)
 
 
+def run_in_background(renew: Callable[[], bool]) -> None:
+    """Calls `renew` once on another thread, waits for that, and raises its exception."""
+    errors: list[BaseException] = []
+
+    def run() -> None:
+        try:
+            renew()
+        except BaseException as error:
+            errors.append(error)
+
+    thread = start_thread("ucrpc-credentials", run)
+    while thread.is_alive():
+        thread.join(PERIOD)
+    if errors:
+        raise errors.pop()
+
+
 def _after_fork() -> None:
     global _renewer
     _renewer = _Renewer()

@@ -85,8 +85,9 @@ class ServerOptions(TypedDict, total=False):
 
     `fallback`: A channel to which the server relays all calls of services that it does not have, without decoding them
       and without the GIL. With async handlers, the loop's thread does that between its tasks. The server keeps the
-      channel's connections until it closes. A function for its `credentials` is called each second. Relayed calls pass
-      the `authenticator`, but no Python code beyond that, so neither side may have `interceptors`.
+      channel's connections until it closes. If its `credentials` are a function, the server has connections of its own,
+      and calls that function each second on a background thread. Relayed calls pass the `authenticator`, but no Python
+      code beyond that, so neither side may have `interceptors`.
 
     `route_by`: The entry of a relayed call's metadata that becomes its `key`, for a channel with consistent hashing.
       A call without that entry goes to any server.
