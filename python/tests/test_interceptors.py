@@ -210,6 +210,23 @@ def test_a_timeout_in_an_async_interceptor_keeps_its_lock_until_the_plain_handle
     until(lambda: "ucrpc-loop" not in [it.name for it in threading.enumerate()])
 
 
+def test_a_blocking_server_with_async_handlers_runs_the_interceptors_of_an_iterator() -> None:
+    service = ucrpc.Service("test.Guarded")
+
+    @service.method
+    async def secret() -> str:
+        return "secret"
+
+    def refuse(method: str, cx: ucrpc.Context) -> contextlib.AbstractContextManager[None]:
+        raise ucrpc.PermissionDenied(method)
+
+    interceptors: Any = filter(None, [None, refuse])
+    with ucrpc.Server("tcp://127.0.0.1:0", service, interceptors=interceptors) as server:
+        remote = ucrpc.Channel(server.address, timeout=PATIENCE).bind(secret)
+        with pytest.raises(ucrpc.PermissionDenied):
+            remote()
+
+
 def test_the_async_parts_of_a_plain_handler_run_on_the_loop_of_an_async_server() -> None:
     loops = []
     own = np.zeros(5)

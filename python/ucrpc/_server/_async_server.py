@@ -40,7 +40,10 @@ class AsyncServer:
     """
 
     def __init__(self, address: Endpoints, *services: Servable, **options: Unpack[ServerOptions]):
-        plan = self._plan = Plan(address, services, options)
+        self._open(Plan(address, services, options))
+
+    def _open(self, plan: Plan) -> None:
+        self._plan = plan
         try:
             self._loop = asyncio.get_running_loop()
         except RuntimeError:

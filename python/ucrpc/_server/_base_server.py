@@ -217,7 +217,7 @@ class Plan:
             functools.partial(self._start_thread, it) if it.has_stream else it.serve for it in self.handlers
         ]
         self._device_index = _device.current_index()
-        self.spare_loop = SpareLoop(self._start_on_device)
+        self.spare_loop = SpareLoop(self.start_on_device)
         self.loop: Callable[[], asyncio.AbstractEventLoop] = self.spare_loop.get
         """Gives the loop for the async interceptors and `into` of plain handlers."""
 
@@ -277,9 +277,9 @@ class Plan:
         """Starts a thread that the server waits for when it closes."""
         with self._spawning:
             self._threads = [it for it in self._threads if it.is_alive()]
-            self._threads.append(self._start_on_device(name, run))
+            self._threads.append(self.start_on_device(name, run))
 
-    def _start_on_device(self, name: str, run: Callable[[], None]) -> Thread:
+    def start_on_device(self, name: str, run: Callable[[], None]) -> Thread:
         """Starts a thread with torch's current device of the thread that has made the server."""
 
         def begin() -> None:

@@ -9,13 +9,13 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Self, Unpack
 
 from .. import _native
 from .._core._logging import log
 from .._core._reactor import call_on
-from .._core._threads import start_thread, wait_for
+from .._core._threads import Thread, start_thread, wait_for
 from .._payload._current_call import current
 from ._async_server import AsyncServer
 from ._base_server import GRACE, LINGER, Endpoints, Plan, ServerOptions, check_grace
@@ -25,6 +25,13 @@ from ._service import Servable
 _open_servers: set["Server"] = set()
 # What a forked child has inherited. It must not use these servers, and need not close them.
 _inherited: list["Server"] = []
+
+
+class _ServerOnLoop(AsyncServer):
+    """Takes the plan that the maker of a `Server` has made, on its own thread and with its own context variables."""
+
+    def __init__(self, plan: Plan):
+        self._open(plan)
 
 
 class Server:
@@ -45,8 +52,9 @@ class Server:
         self._inbox = _native.Inbox(False)
         self._on_loop: AsyncServer | None = None
         self._released = asyncio.Event()
+        self._thread: Thread | None = None
         if any(handler.is_async for handler in plan.handlers):
-            self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))
+            self._spawn(lambda: asyncio.run(self._serve_on_loop(plan)))
         elif plan.settings.workers == 0 and plan.upstream is None:
             self._spawn(lambda: self._serve_in_order(plan))
         else:
@@ -68,15 +76,16 @@ class Server:
                 self._release()
                 self._mark_closed()
 
-        self._plan.spawn("ucrpc-server", report)
+        # It is not among the plan's threads, because a server on its loop waits for those.
+        self._thread = self._plan.start_on_device("ucrpc-server", report)
 
     def _serve_in_order(self, plan: Plan) -> None:
         with contextlib.closing(_native.Host(plan.settings.max_message)) as host:
             self._started.set_result(plan.start(lambda _: self._inbox, host))
             plan.work(functools.partial(host.take, self._inbox), OnThread(plan.loop, host))
 
-    async def _serve_on_loop(self, address: Endpoints, services: Sequence[Servable], options: ServerOptions) -> None:
-        self._on_loop = AsyncServer(address, *services, **options)
+    async def _serve_on_loop(self, plan: Plan) -> None:
+        self._on_loop = _ServerOnLoop(plan)
         self._started.set_result(self._on_loop._native)
         try:
             await self._released.wait()
@@ -123,6 +132,8 @@ class Server:
             until = time.monotonic() + LINGER
             while (thread := self._plan.running_thread()) and (left := until - time.monotonic()) > 0:
                 thread.join(left)
+            if self._thread is not None:
+                self._thread.join(max(until - time.monotonic(), 0))
         except TimeoutError:
             # A handler blocks the thread that serves the connections.
             pass
