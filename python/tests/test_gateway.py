@@ -245,14 +245,19 @@ def test_a_gateway_renews_its_token_in_the_context_in_which_it_was_made() -> Non
             assert relayed.seen()[2] == "gateway 2"
 
 
-def test_servers_with_one_fallback_relay_as_their_own_makers() -> None:
+async def _admit(credentials: bytes, _: ucrpc.Context) -> str:
+    return "anybody"
+
+
+@pytest.mark.parametrize("options", [{}, {"authenticator": _admit}], ids=["on threads", "on a loop"])
+def test_servers_with_one_fallback_relay_as_their_own_makers(options: Any) -> None:
     token = contextvars.ContextVar("token", default=b"guest")
     with serve(Worker(), authenticator=lambda credentials, _: credentials.decode()) as worker:
         channel = ucrpc.Channel(worker.address, credentials=token.get)
         token.set(b"ada")
-        with ucrpc.Server(ANYWHERE, fallback=channel) as of_ada:
+        with ucrpc.Server(ANYWHERE, fallback=channel, **options) as of_ada:
             token.set(b"bob")
-            with ucrpc.Server(ANYWHERE, fallback=channel) as of_bob:
+            with ucrpc.Server(ANYWHERE, fallback=channel, **options) as of_bob:
                 remotes = [proxy(ucrpc.Channel(it.address, timeout=PATIENCE)) for it in (of_ada, of_bob)]
                 assert [remote.seen()[2] for remote in remotes * 3] == ["ada", "bob"] * 3
 
@@ -273,6 +278,48 @@ def test_a_gateway_never_takes_the_token_of_its_makers_thread() -> None:
 
         with pytest.raises(AttributeError, match="user"):
             ucrpc.Server(ANYWHERE, fallback=ucrpc.Channel(worker.address, credentials=lambda: local.user))
+
+
+def test_a_gateway_whose_function_blocks_delays_no_other_ones_token() -> None:
+    blocks, has_blocked, may_go, token = threading.Event(), threading.Event(), threading.Event(), [b"first"]
+
+    def slow() -> bytes:
+        if blocks.is_set():
+            has_blocked.set()
+            may_go.wait(2 * PATIENCE)
+        return b"slow"
+
+    with contextlib.ExitStack() as stack:
+        stack.callback(may_go.set)
+        worker = stack.enter_context(serve(Worker(), authenticator=lambda credentials, _: credentials.decode()))
+        channels = [ucrpc.Channel(worker.address, credentials=it) for it in (slow, lambda: token[0])]
+        _, quick = [stack.enter_context(ucrpc.Server(ANYWHERE, fallback=it)) for it in channels]
+        blocks.set()
+        assert has_blocked.wait(PATIENCE)
+        token[0] = b"second"
+        relayed = proxy(ucrpc.Channel(quick.address, timeout=PATIENCE))
+        until(lambda: relayed.seen()[2] == "second")
+
+
+def test_other_greenlets_run_while_a_gateway_waits_for_its_first_token() -> None:
+    source = """
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import faulthandler, threading, ucrpc
+        faulthandler.dump_traceback_later(60, exit=True)
+        login = threading.Lock()
+        def log_in():
+            with login:
+                gevent.sleep(0.2)
+        def token():
+            with login:
+                return b"ada"
+        gevent.spawn(log_in)
+        gevent.sleep(0)
+        assert login.locked()
+        ucrpc.Server("tcp://127.0.0.1:0", fallback=ucrpc.Channel("tcp://127.0.0.1:1", credentials=token)).close()
+    """
+    run_script(source)
 
 
 def test_sessions_stay_on_their_workers() -> None:

@@ -210,7 +210,8 @@ class AsyncChannel(Caller):
 
         With `cancel`, those calls and streams raise `Cancelled` in every task, and their handlers are cancelled. This
         does not wait for them, so the arrays of a call are free only when that call has raised. It also works after an
-        earlier `close`. The end of an `async with` block closes without `cancel`.
+        earlier `close`. The end of an `async with` block closes without `cancel`. A server that has this channel as its
+        `fallback` goes on relaying.
         """
         self._close(cancel)
 

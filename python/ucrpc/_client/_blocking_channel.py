@@ -366,7 +366,8 @@ class Channel(Caller):
 
         With `cancel`, those calls and streams raise `Cancelled` in every thread, and their handlers are cancelled. This
         does not wait for them, so the arrays of a call are free only when that call has raised. It also works after an
-        earlier `close`. The end of a `with` block closes without `cancel`.
+        earlier `close`. The end of a `with` block closes without `cancel`. A server that has this channel as its
+        `fallback` goes on relaying.
         """
         self._close(cancel)
 

@@ -4,7 +4,7 @@ import contextvars
 
 from .. import _native
 from ._hooks import Hooks
-from ._renewal import keep_renewing, run_in_background
+from ._renewal import renew_apart
 
 
 class Upstream:
@@ -25,9 +25,7 @@ class Upstream:
                 "relayed calls do not pass through Python, so the channel of a fallback cannot have interceptors or "
                 "metadata"
             )
-        # On this thread, a function that reads a `threading.local` could name another user than at each renewal.
-        run_in_background(self._renew)
-        keep_renewing(self._renew)
+        renew_apart(self._renew)
 
     def _renew(self) -> bool:
         if self._hooks is not None and (token := self._context.run(self._hooks.credentials)) is not None:

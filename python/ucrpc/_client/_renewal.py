@@ -1,15 +1,17 @@
 """Renews the tokens of running calls and open streams.
 
 A channel asks for its token before each call. A stream or a slow call may outlive that token while no other call
-starts, so one thread of the process asks too.
+starts, so one thread of the process asks too. Each server with a fallback has its own, because all its relayed calls
+depend on that.
 """
 
 import os
+import threading
 import weakref
 from collections.abc import Callable
 
 from .._core._logging import log
-from .._core._threads import new_lock, start_thread
+from .._core._threads import new_lock, start_thread, wait_for
 
 # In seconds. A function must return its next token at least this long before the former one expires.
 PERIOD = 1.0
@@ -47,7 +49,7 @@ class _Renewer:
             goes_on = (renew := key()) is not None and renew()
         except BaseException:
             if not self._methods[key]:
-                log.exception("the function for credentials has raised, so open streams keep their former token")
+                log.exception("the function for credentials has raised: streams and relays keep their former token")
             self._methods[key] = True
             return True
         self._methods[key] = False
@@ -62,21 +64,26 @@ def keep_renewing(renew: Callable[[], bool]) -> None:
     _renewer.add(renew)
 
 
-def run_in_background(renew: Callable[[], bool]) -> None:
-    """Calls `renew` once on another thread, waits for that, and raises its exception."""
+def renew_apart(renew: Callable[[], bool]) -> None:
+    """Like `keep_renewing`, but no other method delays this one. It also waits for a first run, and raises its error.
+
+    That run is on another thread too, because a function that reads a `threading.local` could name another user here.
+    """
     errors: list[BaseException] = []
+    has_run = threading.Event()
 
     def run() -> None:
         try:
             renew()
         except BaseException as error:
             errors.append(error)
+        has_run.set()
 
-    thread = start_thread("ucrpc-credentials", run)
-    while thread.is_alive():
-        thread.join(PERIOD)
+    start_thread("ucrpc-credentials", run)
+    wait_for(has_run)
     if errors:
         raise errors.pop()
+    _Renewer().add(renew)
 
 
 def _after_fork() -> None:
