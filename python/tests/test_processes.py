@@ -209,6 +209,24 @@ def test_channels_and_servers_work_under_gevent() -> None:
     run_script(source)
 
 
+def test_servers_with_a_loop_leave_no_descriptors_under_gevent() -> None:
+    source = """
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import faulthandler, gc, os, servers, support
+        faulthandler.dump_traceback_later(2 * support.PATIENCE, exit=True)
+        def count():
+            gc.collect()
+            return len(os.listdir("/dev/fd"))
+        servers.start("async", "tcp://127.0.0.1:0").close()
+        before = count()
+        for _ in range(10):
+            servers.start("async", "tcp://127.0.0.1:0").close()
+        support.until(lambda: count() <= before)
+    """
+    run_script(source)
+
+
 def test_forks_under_load(child: Child) -> None:
     source = """
         import os, sys, threading, numpy as np

@@ -36,6 +36,8 @@ def wait_for(event: threading.Event) -> None:
 
 class _Unpatched:
     def __init__(self, run: Callable[[], object]):
+        # Two threads that make the first hubs at once can deadlock, while gevent imports its event loop.
+        sys.modules["gevent"].get_hub()
         self._running = new_lock()
         self._running.acquire()
         _gevent().get_original("_thread", "start_new_thread")(self._run, (run,))
@@ -44,6 +46,10 @@ class _Unpatched:
         try:
             run()
         finally:
+            # The descriptors of a thread's hub would outlive it. A hub keeps this frame even after it is destroyed.
+            del run
+            if (hub := sys.modules["gevent._hub_local"].get_hub_if_exists()) is not None:
+                hub.destroy()
             self._running.release()
 
     def join(self, timeout: float, /) -> None:
