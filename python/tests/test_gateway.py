@@ -5,6 +5,7 @@ import contextlib
 import contextvars
 import itertools
 import pickle
+import socket
 import threading
 import time
 import urllib.error
@@ -299,6 +300,16 @@ def test_a_gateway_whose_function_blocks_delays_no_other_ones_token() -> None:
         token[0] = b"second"
         relayed = proxy(ucrpc.Channel(quick.address, timeout=PATIENCE))
         until(lambda: relayed.seen()[2] == "second")
+
+
+def test_a_gateway_that_cannot_listen_stops_renewing_its_token() -> None:
+    before = set(threading.enumerate())
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"tcp://127.0.0.1:{taken.getsockname()[1]}"
+        with pytest.raises(OSError, match="in use") as raised:
+            ucrpc.Server(address, fallback=ucrpc.Channel(address, credentials=lambda: b"ada"))
+    until(lambda: all(it.name != "ucrpc-credentials" for it in set(threading.enumerate()) - before))
+    assert raised.tb is not None, "the traceback has held the server meanwhile"
 
 
 def test_other_greenlets_run_while_a_gateway_waits_for_its_first_token() -> None:

@@ -232,7 +232,11 @@ class Plan:
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
         authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
         fallback = None if self.upstream is None else self.upstream.native
-        self._native = _native.Server(self.settings, declared, authenticator, fallback, host)
+        try:
+            self._native = _native.Server(self.settings, declared, authenticator, fallback, host)
+        except BaseException:
+            self.release()
+            raise
         if self._gate is not None:
             self._gate.servers.add(self)
             self.set_ready(not self._gate.poisoned)
