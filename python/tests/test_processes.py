@@ -210,6 +210,7 @@ def test_channels_and_servers_work_under_gevent() -> None:
 
 
 def test_servers_with_a_loop_leave_no_descriptors_under_gevent() -> None:
+    """asyncio's loop gives its thread a hub. uvloop must get none, because it would never run a deferred `os.close`."""
     source = """
         import gevent.monkey
         gevent.monkey.patch_all()

@@ -36,8 +36,9 @@ def wait_for(event: threading.Event) -> None:
 
 class _Unpatched:
     def __init__(self, run: Callable[[], object]):
-        # Two threads that make the first hubs at once can deadlock, while gevent imports its event loop.
-        sys.modules["gevent"].get_hub()
+        # Reading these imports their modules. Two threads that do so at once, for their first hubs, can deadlock.
+        config = sys.modules["gevent"].config
+        _ = config.loop, config.format_context
         self._running = new_lock()
         self._running.acquire()
         _gevent().get_original("_thread", "start_new_thread")(self._run, (run,))
