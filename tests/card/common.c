@@ -32,6 +32,8 @@ static const char *fabric_folder(void) {
     return folder;
 }
 
+__attribute__((tls_model("initial-exec"))) _Thread_local bool handles_datagram;
+
 void sleep_for_setting(const char *name) {
     uint64_t time = setting(name, 0) * MILLISECOND;
     if (time) nanosleep(&(struct timespec){time / SECOND, time % SECOND}, NULL);

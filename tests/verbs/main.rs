@@ -28,6 +28,7 @@ mod stalls;
 mod store;
 mod stuck;
 mod waiting;
+mod wireup;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -65,6 +66,7 @@ fn trials() -> Vec<Trial> {
         stalls::trials(),
         stuck::trials(),
         waiting::trials(),
+        wireup::trials(),
     ]
     .into_iter()
     .flatten();
@@ -98,6 +100,7 @@ fn run(group: &str, case: &str) {
         "stalls" => stalls::run(),
         "stalled" => runtime.block_on(stalls::run_with_stalled(case)),
         "waiting" => runtime.block_on(waiting::run(case)),
+        "wireup" => runtime.block_on(wireup::run()),
         "silent" => silent::run(&runtime, case),
         "stuck" => runtime.block_on(stuck::run(case)),
         "store" => runtime.block_on(store::serve()),

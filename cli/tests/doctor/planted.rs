@@ -276,6 +276,19 @@ fn a_ucx_that_starts_cuda_is_named_with_its_remedy() {
 }
 
 #[test]
+fn a_ucx_without_locks_is_a_warning_only_with_rdma() {
+    let mut machine = Machine::new();
+    assert!(machine.run().find("ucx-threads", "warning").is_none());
+
+    machine.ucx()["facts"]["library"]["multi_threaded"] = json!(false);
+    let said = machine.run().expect("ucx-threads", "warning");
+    assert!(said.contains("--enable-mt"), "{said}");
+
+    machine.ucx()["facts"]["resources"] = json!(["posix/memory", "tcp/eth5"]);
+    assert!(machine.run().find("ucx-threads", "warning").is_none());
+}
+
+#[test]
 fn soft_roce_needs_a_setting_that_is_missing_next_to_other_devices() {
     let mut machine = Machine::new();
     machine.write("sys/class/infiniband/rxe0/parent", "eth5\n");

@@ -26,6 +26,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let transports = facts.resources.len();
         found.push(Finding::ok("ucx-start", format!("UCX starts and offers {transports} transports and devices")));
     }
+    let has_datagrams = facts.resources.iter().any(|name| name.starts_with("ud_"));
+    if has_datagrams && facts.library.as_ref().is_some_and(|library| library.multi_threaded == Some(false)) {
+        found.push(
+            Finding::warning("ucx-threads", "this UCX was built without --enable-mt, so it does not lock its workers")
+                .effect("in rare cases, a new RDMA connection makes another one lose a message, or crashes the process")
+                .fix("set UCRPC_UCX_LIBRARY to a build with --enable-mt, such as conda-forge's"),
+        );
+    }
     if facts.loads_cuda {
         found.push(
             Finding::info("ucx-cuda", "UCX starts the CUDA driver, which ucrpc does not need")
@@ -91,12 +99,6 @@ fn about(library: &Library) -> Vec<Finding> {
             Finding::info("ucx-assertions", "this build of UCX checks assertions, as Debian's does")
                 .effect("small messages over shared memory take 1.8 times as long; misuse aborts the process")
                 .fix("set UCRPC_UCX_LIBRARY to a release build of UCX"),
-        );
-    }
-    if library.multi_threaded == Some(false) {
-        found.push(
-            Finding::info("ucx-threads", "this build of UCX cannot share a worker between threads")
-                .effect("none: each dispatcher has its own, and every build locks what workers share"),
         );
     }
     if !library.missing_symbols.is_empty() {

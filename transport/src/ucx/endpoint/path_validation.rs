@@ -25,7 +25,7 @@ impl Worker {
     ///
     /// If the endpoint may have RC next to another lane, the message waits until connecting is over. It could otherwise reach the
     /// peer's dispatcher over that lane while UCX's own thread receives our wire-up reply over UD. Both look the same endpoint up for the
-    /// first time, which is not thread-safe in UCX, and one of the two messages is dropped.
+    /// first time. Unless UCX has its multi-threaded mode, one of the two messages is then dropped.
     ///
     /// # Errors
     /// As for [`Worker::send_copy`].
