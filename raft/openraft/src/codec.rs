@@ -29,8 +29,7 @@ impl Codec for Postcard {
 
     #[inline]
     fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
-        *out = postcard::to_extend(value, std::mem::take(out)).map_err(io::Error::other)?;
-        Ok(())
+        postcard::to_extend(value, out).map_err(io::Error::other)
     }
 
     #[inline]

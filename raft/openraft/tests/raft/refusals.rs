@@ -69,7 +69,7 @@ async fn another_version_and_malformed_requests_are_refused() {
         assert_says(status, text);
     }
 
-    let ballot = postcard::to_stdvec(&VoteRequest::<Plain>::new(Vote::new(7, 9), None)).unwrap();
+    let ballot = postcard::to_vec(&VoteRequest::<Plain>::new(Vote::new(7, 9), None)).unwrap();
     for (version, has_voted) in [(1, false), (2, true)] {
         let header = Some(proto::Header { version, ..good.clone() });
         let reply = client.vote(proto::Request { header, value: ballot.clone().into(), ..Default::default() }).await;
