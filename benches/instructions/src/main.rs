@@ -73,7 +73,7 @@ const ROWS: [(&str, u64); 28] = [
 
 /// These take the place of all others under `cargo xtask card`. They need UCX 1.22, and include the instructions of the simulated card.
 const CARD_ROWS: [(&str, u64); 3] =
-    [("put/ucx/32/65536", 16_990), ("get/ucx/32/65536", 18_150), ("echo/ucx/32/65536", 27_000)];
+    [("put/ucx/32/65536", 17_240), ("get/ucx/32/65536", 18_750), ("echo/ucx/32/65536", 27_460)];
 
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
