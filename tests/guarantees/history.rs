@@ -34,6 +34,9 @@ pub(crate) enum Harm {
 #[derive(Debug, Default)]
 pub(crate) struct Call {
     pub(crate) during: Range<Duration>,
+    /// Its place in the order of starts, and the time of its start. A typed stream has none before its first poll, which may follow
+    /// the start of calls with higher numbers.
+    pub(crate) start: Option<(usize, Duration)>,
     /// The index of the channel's token at its start.
     pub(crate) token: usize,
     /// The server no longer accepted that token at its end.
@@ -163,7 +166,8 @@ impl History {
             Code::ELOGOFF if call.is_stream && self.outlasts_grace(&call.during) => true,
             // A refusal is repeated, unless the policy forbids that, or a later call may have run.
             Code::ELOGOFF if call.refusals > 0 => {
-                let has_later = self.calls.get(number + 1).is_some_and(|it| it.during.start <= call.during.end);
+                let mut later = self.calls.iter().filter_map(|it| it.start.filter(|_| it.start > call.start));
+                let has_later = later.any(|(_, time)| time <= call.during.end);
                 let keeps_order = has_later && !call.is_repeatable && !settings.is_concurrent;
                 let is_worn_out = call.refusals >= ATTEMPTS || settings.max_concurrency.is_some();
                 runs == 0 && (!settings.has_retries || keeps_order || is_worn_out)

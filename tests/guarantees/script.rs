@@ -159,6 +159,7 @@ impl Script {
             call = call.receive_into(buffer);
         }
 
+        self.world.witness.start(number);
         let call = call.into_future();
         self.follow(number, timeout, async move {
             let response = call.await?;
@@ -173,7 +174,7 @@ impl Script {
     fn start_later<C: IntoFuture>(&self, number: usize, call: C) -> impl Future<Output = C::Output> + use<C> {
         let witness = self.world.witness.clone();
         async move {
-            witness.history().calls[number].token = witness.token();
+            witness.start(number);
             call.await
         }
     }
@@ -209,6 +210,7 @@ impl Script {
             logs.len() - 1
         };
         let opening = self.client.echo(Order { call, log: Some(number), ..Order::default() }.into());
+        self.world.witness.start(call);
         // The mark must have no effect on a stream of bytes.
         let opened = opening.repeatable(fastrand::bool()).open_stream(StreamConfig::default()).await;
         self.end(call, timeout, Some(opened.as_ref().map(drop).map_err(Status::clone)));
@@ -268,6 +270,8 @@ impl Script {
     /// A slow link excuses no error. The new token makes the channel leave its connection.
     async fn close_slowly(self: &Rc<Self>, writer: Option<Writer>) {
         self.settle().await;
+        // A token that has just been set must not wait behind the slow messages, or the former one would expire first.
+        sleep(SLACK).await;
         self.world.network.borrow_mut().byte_time = Duration::from_micros(5);
         self.close(self.write(writer, vec![300_000; 6]).await);
         // The token cannot pass the messages that are on the link already.

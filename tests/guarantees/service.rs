@@ -77,6 +77,13 @@ impl Witness {
         self.expiries.lock().unwrap().len()
     }
 
+    /// Notes that a call starts now, with the newest token.
+    pub(crate) fn start(&self, call: usize) {
+        let calls = &mut self.history().calls;
+        let place = calls.iter().filter(|call| call.start.is_some()).count();
+        (calls[call].start, calls[call].token) = (Some((place, clock::now())), self.token());
+    }
+
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Status> {
         if self.has_expired(index_of(token)) { Err(Status::unauthenticated("the token has expired")) } else { Ok(()) }
     }

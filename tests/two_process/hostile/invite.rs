@@ -87,7 +87,8 @@ fn invite_of(peer: &Peer) -> SocketAddr {
     let folder = format!("/proc/{}", peer.id());
     let fds = fs::read_dir(format!("{folder}/fd")).expect("proc").flatten();
     let sockets: Vec<_> = fds.filter_map(|fd| fs::read_link(fd.path()).ok()).collect();
-    let table = fs::read_to_string(format!("{folder}/net/unix")).expect("proc");
+    // The table has the sockets of all processes, and an abstract name can be any bytes.
+    let table = String::from_utf8_lossy_owned(fs::read(format!("{folder}/net/unix")).expect("proc"));
     let name = table.lines().find_map(|line| {
         let [.., inode, name] = line.split_whitespace().collect::<Vec<_>>()[..] else { return None };
         let is_its = sockets.iter().any(|socket| socket.as_os_str() == format!("socket:[{inode}]").as_str());

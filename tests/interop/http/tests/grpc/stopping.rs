@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use testkit::{ports::free_port, scale::scaled};
+use testkit::{ports::free_port, scale::scaled, wait::eventually};
 use tokio::{sync::watch, task::JoinSet};
 use ucrpc::Streaming;
 use ucrpc_http_interop::api::mirror_client::MirrorClient;
@@ -127,8 +127,9 @@ async fn a_stopping_server_does_not_wait_for_the_grace_period_of_an_old_connecti
 struct Pair([(Server, u16); 2]);
 
 impl Pair {
+    /// A child of another test has a copy of the port's former socket until its `exec`.
     fn serve(port: u16) -> Server {
-        builder().listen(format!("auto://127.0.0.1:{port}")).start().unwrap()
+        eventually("the port is free", || builder().listen(format!("auto://127.0.0.1:{port}")).start())
     }
 
     fn new() -> Self {
